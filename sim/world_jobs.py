@@ -157,7 +157,7 @@ class WorldJobs:
             origin = view.row.home if view and view.row.home else host.id
             log = recorder.jobs.get(recorder.job_key(effect.job, origin), log)
         if log is not None and effect.what == "accepted":
-            durability = scheduler.durability(effect.job)
+            durability = scheduler.catalogue.durability(effect.job)
             # A job that asks for five guardians is durable with three, and then survives one loss.
             log.durable_among = (
                 min(durability.wanted, max(durability.disks, 3))

@@ -81,7 +81,7 @@ def _extensible(context: DaemonContext) -> PendingUpdates | None:
 
 def _latest_deadline(node: Node) -> Instant:
     """Return the latest deadline of the jobs that a node coordinates or holds shards of, or 0."""
-    coordinated = (job.deadline for job in node.scheduler.coordinator.store.running.values())
+    coordinated = (job.deadline for job in node.scheduler.catalogue.running.values())
     held = (shard.offer.ends_at for shard in node.scheduler.runner.held.values())
     return max((*coordinated, *held), default=0)
 

@@ -29,7 +29,7 @@ class WorkLog:
         """Add a job report, or the start or end of a local shard run, to the history."""
         history = self._history
         now_s = self._context.clock.now() / SECOND
-        led = self._scheduler.coordinator.store.jobs
+        led = self._scheduler.catalogue.led
         if isinstance(step, ReportJob):
             shown = visible_id(self._context, step.job)
             bar = history.on_step(now_s, shown, step.what, step.shard, step.node or "", step.code)
@@ -60,7 +60,7 @@ class WorkLog:
         """Return the shard history. The first call adds runs from before startup, using
         receipts.
         """
-        for view in () if self._is_restored else self._scheduler.jobs():
+        for view in () if self._is_restored else self._scheduler.catalogue.jobs():
             if view.row.submitted_at >= self._context.started_at:
                 continue
             shown = visible_id(self._context, view.job)

@@ -509,7 +509,7 @@ class Node:
         self.forwarder.forget_expired(self.router.steady.earliest(now) - DAY)
         self.context.blob_holders.end_day()
         self.context.blob_traffic.end_day(self.blobs.pins)
-        self.scheduler.coordinator.broker.transfer_costs.end_day(self.blobs.pins)
+        self.scheduler.broker.transfer_costs.end_day(self.blobs.pins)
 
     def _publish_presence(self, event: _PresenceChange | None, now: Instant) -> list[Effect]:
         if isinstance(event, SkyRulesChanged):
@@ -608,7 +608,7 @@ class Node:
             parts |= 1 << Part.GUARDED_SERVICES
         if self.standing_member.follows(report):
             parts |= 1 << Part.STANDING_MEMBER
-        is_waiting = report.job in self.scheduler.coordinator.store.followers
+        is_waiting = report.job in self.scheduler.catalogue.followers
         if report.shard is None and (is_waiting or report.job in self.predecessors.watched):
             parts |= 1 << Part.PREDECESSORS
         return parts

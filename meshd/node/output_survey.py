@@ -86,7 +86,7 @@ def job_evidence(
     node: Node, job: JobId, lists: Mapping[NodeId, NodeFiles], now: Instant
 ) -> JobEvidence:
     """Return what a node knows of the job with this identity, for comparison with `lists`."""
-    view = node.scheduler.latest_attempt(job)
+    view = node.scheduler.catalogue.latest_attempt(job)
     results = node.scheduler.sink.results_of(job)
     made: dict[int, tuple[Cid | None, NodeId | None]]
     if view is None:

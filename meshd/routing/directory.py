@@ -42,6 +42,8 @@ class Directory:
         self.budgets: dict[NodeId, TransferBudget] = {}
         """The transfer budgets of this node and its neighbours, whose presences may be stale."""
         self._sites = SiteDirectory(self.members)
+        self._repeated_at: dict[NodeId, Instant] = {}
+        """The issue time of each listed node's latest presence, even if it repeats the roster's."""
 
     # --- changes --------------------------------------------------------------------------------
 
@@ -56,6 +58,8 @@ class Directory:
 
     def update(self, member: Member) -> bool:
         """Record a node's presence, and return whether it changes the node's details or site."""
+        if member.node in self.roster.members:
+            self._repeated_at[member.node] = member.issued_at
         known = self.members.get(member.node)
         same = known is not None and known.presence == member.presence
         # Check before updating: the latest claim wins a site, so a repeat can change its occupant.
@@ -119,6 +123,14 @@ class Directory:
             return member.presence.name
         site = self.site(node)
         return node if site is None else self.geometry.names[site]
+
+    def presence_at(self, node: NodeId) -> Instant | None:
+        """Return the issue time of a node's latest presence, or None if the node is unknown.
+
+        Every restart and refutation changes it, which the two ends of a quiet lease rely on.
+        """
+        member = self.members.get(node)
+        return None if member is None else self._repeated_at.get(node, member.issued_at)
 
     def supports(self, node: NodeId, ability: Ability) -> bool:
         """Return whether a node has an ability. An unknown node has those that are assumed."""

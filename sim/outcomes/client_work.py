@@ -60,7 +60,7 @@ def watch_clients(node: Node, report: Callable[[ClientWork], None]) -> None:
             return
         if any(isinstance(each, ReportJob) and each.what == "refused" for each in effects):
             return
-        view = node.scheduler.latest_attempt(parse_id(event.job).first)
+        view = node.scheduler.catalogue.latest_attempt(parse_id(event.job).first)
         if view is not None and not view.row.spec.piped:
             report(ClientJob(view.job, me, view.row.spec.name, view.size))
 

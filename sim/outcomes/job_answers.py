@@ -88,7 +88,9 @@ def with_prediction(body: UserRequest, context: RequestContext, sky: Sky | None)
         except InputError:
             return body  # The node refuses it.
         prediction = predict_start(context, sky, spec)
-    elif isinstance(body, JobRetry) and (view := scheduler.latest_attempt(JobId(body.job))):
+    elif isinstance(body, JobRetry) and (
+        view := scheduler.catalogue.latest_attempt(JobId(body.job))
+    ):
         prediction = predict_start(context, sky, view.row.spec, view)
     else:
         return body

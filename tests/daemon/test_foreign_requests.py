@@ -43,7 +43,7 @@ async def test_only_our_nodes_end_our_job_and_all_can_say_who_did(two_operators)
     a, b, c = two_operators
     spec = {"name": "x", "kind": "command", "shards": [{"command": ["sleep", "60"]}]}
     await a.api.jobs.submit(SubmitJobRequest(spec, id="x"))
-    await until(lambda: all(each.node.scheduler.named("x") for each in (b, c)))
+    await until(lambda: all(each.node.scheduler.catalogue.named("x") for each in (b, c)))
     with pytest.raises(MeshError, match="ask that operator to cancel it"):
         await c.api.jobs.cancel("x")
     by = (await b.api.jobs.cancel("x")).cancelled_by
@@ -55,7 +55,7 @@ async def test_only_our_nodes_end_our_job_and_all_can_say_who_did(two_operators)
     with pytest.raises(MeshError, match="ask that operator to remove it"):
         await c.api.job_removal.remove("x", RemoveJobRequest())
     await a.api.job_removal.remove("x", RemoveJobRequest())
-    await until(lambda: not b.node.scheduler.named("x"))
+    await until(lambda: not b.node.scheduler.catalogue.named("x"))
     with pytest.raises(MeshError, match="removed by the daemon's owner at a"):
         b.api.jobs.get("x")
 

@@ -60,9 +60,9 @@ async def test_a_guardian_sends_nobody_to_a_home_that_denies_the_job(
     await run_sync(lambda: back_up(a.home, backup, lambda *_: None, force=False))
     spec = {"name": "test", "kind": "command", "shards": [{"command": ["sleep", "60"]}]}
     await a.api.jobs.submit(SubmitJobRequest(spec, "late"))
-    await until(lambda: all(each.node.scheduler.named("late") for each in (b, c)))
+    await until(lambda: all(each.node.scheduler.catalogue.named("late") for each in (b, c)))
     await a.api.jobs.cancel("late")
-    job = a.node.scheduler.named("late")[0].job
+    job = a.node.scheduler.catalogue.named("late")[0].job
     await until(lambda: all(each.node.scheduler.replicator.knows_ended(job) for each in (b, c)))
     retry, remove, result = await refusals(b)
     assert retry.endswith("retry it on a") and remove.endswith("remove it on a")

@@ -48,7 +48,7 @@ def begin(world, home="a", sink="c", **keys):
 
 
 def shown(world, name="a"):
-    view = world.node(name).scheduler.latest_attempt(JOB)
+    view = world.node(name).scheduler.catalogue.latest_attempt(JOB)
     return view.job, view.row.status
 
 

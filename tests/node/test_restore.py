@@ -67,7 +67,7 @@ def run(*timeline, until_s=50, names="abc", is_over=True):
 
 
 def shown(world):
-    view = world.hosts["a"].node.scheduler.latest_attempt("job-1")
+    view = world.hosts["a"].node.scheduler.catalogue.latest_attempt("job-1")
     return view.job, view.row.status
 
 

@@ -307,4 +307,4 @@ def restart_all(world: World) -> None:
     world.start()
     world.run_for(10 * SECOND)
     for host in world.hosts.values():
-        world.node(host.name).scheduler.jobs()
+        world.node(host.name).scheduler.catalogue.jobs()

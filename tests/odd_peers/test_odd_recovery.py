@@ -70,7 +70,9 @@ def test_no_altered_answer_ends_a_restored_node(part):
         world.run_for(SECOND // 10)
         tell(world, "b", answer)
         world.run_for(3 * SECOND)
-        outcomes |= {(view.job, view.row.status) for view in world.node("a").scheduler.jobs()}
+        outcomes |= {
+            (view.job, view.row.status) for view in world.node("a").scheduler.catalogue.jobs()
+        }
         world.kill("a")
         assert check_rows(tuple(world.host("a").rows.items())).effects == []
         world.restart("a")

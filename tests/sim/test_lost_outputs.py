@@ -59,13 +59,13 @@ def reboot(world, name, **config):
 def retry(world, job):
     """Retry a job as the command does, and return the shards that were found to be lost."""
     node = world.node("a")
-    view = node.scheduler.latest_attempt(job)
+    view = node.scheduler.catalogue.latest_attempt(job)
     world.inject(world.host("a"), JobInspected(view.job))
     world.run_for(SECOND)
     lost = node.publications.losses.losses(view, world.now).shards
     world.inject(world.host("a"), JobRetried(view.job, lost))
     world.run_for(20 * SECOND)
-    assert node.scheduler.latest_attempt(job).row.status is JobStatus.COMPLETED
+    assert node.scheduler.catalogue.latest_attempt(job).row.status is JobStatus.COMPLETED
     return lost
 
 

@@ -117,7 +117,7 @@ def test_warnings_survive_a_restart_and_a_retry(world):
     reboot(world, "a")
     world.inject(world.host("a"), JobRetried(job))
     world.run_for(SECOND)
-    attempt = world.node("a").scheduler.latest_attempt(job)
+    attempt = world.node("a").scheduler.catalogue.latest_attempt(job)
     assert stored and attempt.job != job and attempt.row.warnings == stored
 
 

@@ -73,3 +73,11 @@ WAYS = {
 def test_there_is_no_other_way(pattern: str) -> None:
     assert {name for name, text in TEXTS.items() if re.search(pattern, text)} == set(WAYS[pattern])
     assert [name for name, used in WAYS[pattern].items() if used not in TEXTS[name]] == []
+
+
+def test_handlers_and_services_look_up_jobs_in_the_catalogue() -> None:
+    inside = re.compile(r"coordinator\.(store|broker)\b(?! import)")
+    allowed = ("meshd/scheduler/jobs/", "meshd/scheduler/recovery/", "sim/")
+    users = [name for name, text in TEXTS.items() if inside.search(text)]
+    assert "meshd/scheduler/jobs/catalogue.py" in users
+    assert [name for name in users if not name.startswith(allowed)] == []

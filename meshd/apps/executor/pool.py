@@ -511,7 +511,7 @@ class ExecutorPool:
         for node in holders:
             held[node].append(limits)
         own = {worker.job for worker in self.workers.values()}
-        for job in self._node.scheduler.coordinator.store.workers.values():
+        for job in self._node.scheduler.catalogue.workers.values():
             if job.running and job.name not in own:
                 held[job.shards[0].holder].append(job.row.spec.limits)
         free = [

@@ -56,7 +56,7 @@ def replaced_objects(
 ) -> Iterator[OwnedObject]:
     """Yield the existing objects that new work would repeat or replace."""
     if work.name and subject == "job":
-        for view in context.node.scheduler.named(JobId(work.name)):
+        for view in context.node.scheduler.catalogue.named(JobId(work.name)):
             if not is_void(view):
                 yield _job(context, f"the existing job {work.name}", first_id(view))
     elif work.name:
@@ -72,8 +72,8 @@ def replaced_objects(
 
 def slots_in_use(context: DaemonContext, token: str, subject: Subject, name: str) -> int:
     """Count the slots of a token's unfinished work, apart from the named work that is replaced."""
-    scheduler = context.node.scheduler
-    repeated = scheduler.named(JobId(name)) if name and subject == "job" else []
+    catalogue = context.node.scheduler.catalogue
+    repeated = catalogue.named(JobId(name)) if name and subject == "job" else []
     covered = {view.job for view in repeated}
     total = 0
     for other_subject, other_name, slots, jobs in context.owners.running(token):
@@ -81,7 +81,7 @@ def slots_in_use(context: DaemonContext, token: str, subject: Subject, name: str
         if (other_subject, other_name) != (subject, name):
             total += slots
     for job in context.driver.accounting.ledger.running_under(token):
-        view = None if job in covered else scheduler.find(job)
+        view = None if job in covered else catalogue.find(job)
         if view is not None and view.row.status is JobStatus.RUNNING:
             total += unfinished_slots(view)
     return total

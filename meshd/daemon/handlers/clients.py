@@ -118,7 +118,7 @@ class ClientsApi:
     def _check_reader(self, request: str, job: JobId, caller: ClientIdentity) -> None:
         """Check that a client may read the job with this full id, or raise `MeshError`."""
         scheduler = self._context.node.scheduler
-        if not scheduler.named(job) and not scheduler.sink.origins(job):
+        if not scheduler.catalogue.named(job) and not scheduler.sink.origins(job):
             raise NotFound("unknown-job", f"this daemon has no job with the id {job}")
         self._guard.authenticate(caller.permit, caller.peer)
         self._guard.check(rule_of(request), job)

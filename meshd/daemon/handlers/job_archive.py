@@ -86,6 +86,6 @@ async def read_archived(context: DaemonContext, name: JobId) -> JobView | None:
     """Return an attempt without displacing other jobs from the node's memory, or None if gone."""
     scheduler = context.node.scheduler
     if name not in scheduler.archive.stubs.by_name:
-        return scheduler.find(name)
+        return scheduler.catalogue.find(name)
     read = await context.driver.read_rows(scheduler.archive.keys_of(name))
     return stored_view(name, read, context.me)

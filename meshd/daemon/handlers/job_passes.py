@@ -17,7 +17,7 @@ class PassOutlook:
     """The passes and arrivals of one job's shards, as they can be predicted at this moment."""
 
     def __init__(self, context: DaemonContext, sink: NodeId) -> None:
-        broker = context.node.scheduler.coordinator.broker
+        broker = context.node.scheduler.broker
 
         @cache
         def deferred(job: JobId) -> dict[int, tuple[NodeId, Booking]]:
@@ -26,7 +26,7 @@ class PassOutlook:
 
         @cache
         def lacks_room(job: JobId) -> bool:
-            active = context.node.scheduler.coordinator.store.running.get(job)
+            active = context.node.scheduler.catalogue.running.get(job)
             full = active.lack_of_room if active else None
             return full is not None and full[0] == sink
 

@@ -216,7 +216,7 @@ class JobPlanner:
         self._spec = spec
         self._now = now = context.clock.now()
         self._names = context.names
-        broker = context.node.scheduler.coordinator.broker
+        broker = context.node.scheduler.broker
         self._dry_run = DryRun(broker, spec, self._sizes, partial(assess_nodes, context), now)
         self._shards = [numbers[i] if numbers else i for i in self._dry_run.shards]
         self._runs = self._dry_run.runs
@@ -305,7 +305,7 @@ class JobPlanner:
         spec = self._spec
         if spec.outputs_of:
             yield f"these are the shards for one output of {spec.outputs_of.job}"
-        if rule := self._context.node.scheduler.coordinator.broker.rule:
+        if rule := self._context.node.scheduler.broker.rule:
             yield f"this is the built-in placement's plan, but {rule.function} will place the job"
         missing = len(self._shards) - len(self._runs)
         if missing:

@@ -30,7 +30,7 @@ async def with_followed_inputs(
 ) -> tuple[JobSpec, Sequence[str]]:
     """Return the shards and input names with which a following job would start, if known by now."""
     source = with_predecessor(context, spec).outputs_of
-    view = context.node.scheduler.latest_attempt(source.job) if source else None
+    view = context.node.scheduler.catalogue.latest_attempt(source.job) if source else None
     if not source or view is None or view.row.status is not JobStatus.COMPLETED:
         return spec, input_names
     found = await job_outputs(context, source.job)
@@ -64,7 +64,9 @@ def forecast_reuse(
         input_names=tuple(input_names) or None,
         user=current_submitter.get().user or None,
     )
-    return reasons_to_run(row, context.node.scheduler.find, partial(_loss, context, row.deadline))
+    return reasons_to_run(
+        row, context.node.scheduler.catalogue.find, partial(_loss, context, row.deadline)
+    )
 
 
 def _loss(context: DaemonContext, deadline: Instant, run: CachedRun) -> str:

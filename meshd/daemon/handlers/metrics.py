@@ -293,7 +293,7 @@ class MetricsCollector(Collector):
         yield _labelled(
             "meshd_shards_held", "Shards assigned to this node, by run state.", "stage", held
         )
-        status = [job.row.status for job in scheduler.coordinator.store.jobs.values()]
+        status = [job.row.status for job in scheduler.catalogue.led.values()]
         jobs = {each.value: status.count(each) for each in JobStatus}
         yield _labelled("meshd_jobs", "Jobs that this node coordinates, by status.", "status", jobs)
         yield _gauge(

@@ -150,7 +150,7 @@ class NodesApi:
 
     def _job_counts(self) -> dict[str, int]:
         """Return the number of this node's jobs that have each status."""
-        jobs = [job.row.status for job in self._node.scheduler.coordinator.store.jobs.values()]
+        jobs = [job.row.status for job in self._node.scheduler.catalogue.led.values()]
         return {status.value: jobs.count(status) for status in JobStatus}
 
     def _member_counts(self, now: Instant) -> MemberCounts:

@@ -50,17 +50,17 @@ def accept(
 
 def _refusal(context: RequestContext, job: JobId, shown: str, code: str) -> str:
     """Explain why the node has refused a job."""
-    if code == JOB_EXISTS and context.node.scheduler.has_departed(JobId(shown)):
+    if code == JOB_EXISTS and context.node.scheduler.catalogue.has_departed(JobId(shown)):
         moved = f"{shown} was submitted here before, and other nodes have taken it over"
         return (
             f"{moved}; ask them with `meshd job show {shown}`, or choose another id to run it anew"
         )
     if code == JOB_EXISTS:
         return f"another job has the id {shown}; choose another id"
-    durability = context.node.scheduler.durability(job)
+    durability = context.node.scheduler.catalogue.durability(job)
     if code != WITHDRAWN or durability is None:
         return f"the job was refused: {code}"
-    view = context.node.scheduler.find(job)
+    view = context.node.scheduler.catalogue.find(job)
     among = (
         " among the nodes of its placement.operator"
         if view and view.row.spec.placement.operator
@@ -86,14 +86,13 @@ def await_decision(context: RequestContext, job: JobId, strict_s: float | None) 
     Raises:
         MeshError: "outcome-unknown" if a strict one is still undecided after the timeout.
     """
-    scheduler = context.node.scheduler
-    store = scheduler.coordinator.store
+    catalogue = context.node.scheduler.catalogue
 
     def is_undecided() -> bool:
-        return any(map(scheduler.coordinator.is_undecided, (job, *store.identities.of(job))))
+        return any(map(catalogue.is_undecided, (job, *catalogue.led_identities(job))))
 
     def is_answered() -> bool:
-        names = (job, *store.identities.of(job))
+        names = (job, *catalogue.led_identities(job))
         return not (any(map(context.node.requests.awaits, names)) or is_undecided())
 
     yield WaitUntil(is_answered, ANSWER_S + (strict_s or 0))
@@ -108,7 +107,7 @@ def earlier_submission(context: RequestContext, job: JobId, spec: JobSpec) -> Jo
         MeshError: "job-exists" if a different job has the id.
     """
     scheduler = context.node.scheduler
-    known = [view for view in scheduler.named(job) if not is_void(view)]
+    known = [view for view in scheduler.catalogue.named(job) if not is_void(view)]
     for view in (each for each in known if context.caller.sees(each.row.user)):
         chosen = view.row.spec.accelerator if needs_one_accelerator(spec) else spec.accelerator
         again = replace(spec, accelerator=chosen)
@@ -117,7 +116,7 @@ def earlier_submission(context: RequestContext, job: JobId, spec: JobSpec) -> Jo
             return view
     if known:
         raise MeshError(JOB_EXISTS, f"a different job has the id {job}; choose another id")
-    if context.me in scheduler.sink.origins(job).values() and not scheduler.named(job):
+    if context.me in scheduler.sink.origins(job).values() and not scheduler.catalogue.named(job):
         message = f"the results of an earlier job {job} are still here, but not its record"
         raise MeshError(JOB_EXISTS, f"{message}; choose another id, or run `meshd job rm {job}`")
     return None
@@ -130,11 +129,11 @@ def await_durable(context: RequestContext, view: JobView, within_s: float) -> Pr
         MeshError: "not-durable" after `within_s`. The job is not withdrawn, because its first
             submitter may rely on it. The code is "withdrawn" if that submitter withdraws it.
     """
-    scheduler = context.node.scheduler
+    catalogue = context.node.scheduler.catalogue
 
     def is_over() -> bool:
-        durability = scheduler.durability(view.job)
-        known = scheduler.coordinator.store.jobs.get(view.job) or scheduler.find(view.job)
+        durability = catalogue.durability(view.job)
+        known = catalogue.led.get(view.job) or catalogue.find(view.job)
         if durability is None or known is None:
             return False
         return durability.is_safe or known.row.status is not JobStatus.RUNNING
@@ -142,7 +141,7 @@ def await_durable(context: RequestContext, view: JobView, within_s: float) -> Pr
     if not (yield WaitUntil(is_over, within_s)):
         message = f"{given_id(view)} was submitted before and keeps running, but too few guardians"
         raise MeshError("not-durable", f"{message} hold it; see `meshd nodes`")
-    if (ended := scheduler.find(view.job)) and is_void(ended):
+    if (ended := catalogue.find(view.job)) and is_void(ended):
         raise MeshError(WITHDRAWN, _refusal(context, view.job, given_id(view), WITHDRAWN))
 
 

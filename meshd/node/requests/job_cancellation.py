@@ -43,7 +43,7 @@ def cancel_job(context: RequestContext, request: JobCancellation) -> Procedure[J
         if (yield WaitUntil(partial(_is_over, context, view.job), REPEAT_S)):
             return JobStopped(view.job)
     if leader := other_leader(context, view):
-        is_own = scheduler.has_say(guardians_of(context, view)[0], view.job)
+        is_own = scheduler.catalogue.has_say(guardians_of(context, view)[0], view.job)
         there = ", or cancel it there" if is_own else ""
         message = f"{name} is led by {leader}, which has not confirmed the cancellation"
         raise MeshError("not-leading", f"{message}; try again{there}")
@@ -54,7 +54,7 @@ def cancel_job(context: RequestContext, request: JobCancellation) -> Procedure[J
 def _is_over(context: RequestContext, attempt: JobId) -> bool:
     """Return whether an attempt has ended for good. A follower's rows may be uncommitted."""
     scheduler = context.node.scheduler
-    job = scheduler.coordinator.store.jobs.get(attempt)
+    job = scheduler.catalogue.led.get(attempt)
     if job is not None:
         return job.row.status is not JobStatus.RUNNING
     return attempt not in scheduler.replicator.live or scheduler.replicator.knows_ended(attempt)
@@ -70,7 +70,7 @@ def other_leader(context: RequestContext, view: JobView) -> str | None:
     scheduler = context.node.scheduler
     if view.job in scheduler.recovery.led_elsewhere:
         return context.names.name_of(scheduler.recovery.led_elsewhere[view.job][1])
-    if view.job in scheduler.coordinator.store.jobs:
+    if view.job in scheduler.catalogue.led:
         return None
     leader = guardians_of(context, view)[0]
     return "another guardian" if leader == context.me else context.names.name_of(leader)

@@ -89,7 +89,7 @@ def check_predecessor(context: RequestContext, view: JobView) -> None:
     source = view.row.spec.outputs_of
     if not (source and view.row.following):
         return
-    first = context.node.scheduler.latest_attempt(source.job)
+    first = context.node.scheduler.catalogue.latest_attempt(source.job)
     name = visible_id(context, source.job)
     follows = f"{given_id(view)} follows {name}"
     if first is None and not view.row.following.files:
@@ -113,8 +113,8 @@ def awaited_refusal(context: RequestContext, job: JobId) -> MeshError | None:
 def readers_refusal(context: RequestContext, job: JobId) -> MeshError | None:
     """Return the error for the removal of outputs that a running job takes as inputs, or None."""
     scheduler = context.node.scheduler
-    names = sorted({*scheduler.coordinator.store.running, *scheduler.replicator.live})
-    for other in filter(None, map(scheduler.find, names)):
+    names = sorted({*scheduler.catalogue.running, *scheduler.replicator.live})
+    for other in filter(None, map(scheduler.catalogue.find, names)):
         if other.row.status is JobStatus.RUNNING and _takes_outputs_of(other, job):
             reader = (
                 given_id(other) if context.caller.sees(other.row.user) else "another user's job"

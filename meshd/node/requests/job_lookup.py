@@ -22,9 +22,9 @@ def find_job(context: RequestContext, name: str) -> JobView:
         NotFound: "unknown-job" if no job matches.
         InputError: "ambiguous-job" if several jobs match.
     """
-    scheduler = context.node.scheduler
-    views = scheduler.named(JobId(name)) or scheduler.named(
-        _completed(context, name, scheduler.names())
+    catalogue = context.node.scheduler.catalogue
+    views = catalogue.named(JobId(name)) or catalogue.named(
+        _completed(context, name, catalogue.names())
     )
     if not views:
         raise _unknown(context, name)
@@ -42,7 +42,7 @@ def find_results(context: RequestContext, name: str) -> tuple[JobId, JobView | N
     origins = _all_origins(context, JobId(name))
     if not origins:
         check_not_expired(context, JobId(name), name)
-        known = {*scheduler.sink.by_job, *scheduler.names()}
+        known = {*scheduler.sink.by_job, *scheduler.catalogue.names()}
         origins = _all_origins(context, _completed(context, name, known))
     if not origins:
         raise NotFound("unknown-job", f"no job {name!r} here; give its whole id")
@@ -50,7 +50,7 @@ def find_results(context: RequestContext, name: str) -> tuple[JobId, JobView | N
     if len(own or origins) > 1:
         raise _ambiguous(context, name, own or origins)
     (job,) = own or origins
-    view = scheduler.latest_attempt(job)
+    view = scheduler.catalogue.latest_attempt(job)
     if view is None and not scheduler.sink.results_of(job):  # A peer's `retry_of` may be wrong.
         raise _unknown(context, job)
     return job, view
@@ -61,9 +61,9 @@ def whole_id(context: RequestContext, name: str) -> JobId:
     scheduler = context.node.scheduler
     stubs = scheduler.archive.stubs
     job = JobId(name)
-    store = scheduler.coordinator.store
-    is_known = job in store.jobs or job in scheduler.sink.by_job or store.identities.of(job)
-    if stubs.by_name and not (is_known or stubs.named(job) or scheduler.named(job)):
+    catalogue = scheduler.catalogue
+    is_known = job in catalogue.led or job in scheduler.sink.by_job or catalogue.led_identities(job)
+    if stubs.by_name and not (is_known or stubs.named(job) or catalogue.named(job)):
         with suppress(MeshError):  # The lookup that follows raises it again.
             return _completed(context, name, ())
     return job
@@ -72,7 +72,7 @@ def whole_id(context: RequestContext, name: str) -> JobId:
 def user_of_job(context: RequestContext, job: JobId) -> str | None:
     """Return the user of the job with this identity, or None for the owner or an unknown job."""
     scheduler = context.node.scheduler
-    if view := scheduler.latest_attempt(job):
+    if view := scheduler.catalogue.latest_attempt(job):
         return view.row.user
     if stub := scheduler.archive.stubs.by_name.get(job):
         return stub.user
@@ -91,7 +91,7 @@ def check_not_expired(context: RequestContext, job: JobId, name: str) -> None:
 def visible_id(context: RequestContext, job: str) -> str:
     """Return the id that users see for an identity. It keeps the number of an attempt."""
     scheduler = context.node.scheduler
-    led = scheduler.coordinator.store.jobs.get(JobId(job))
+    led = scheduler.catalogue.led.get(JobId(job))
     stub = scheduler.archive.stubs.by_name.get(JobId(job))
     other = stub or scheduler.replicator.replicas.get(JobId(job))
     long_id = led.row.long_id if led else other and other.long_id
@@ -101,7 +101,7 @@ def visible_id(context: RequestContext, job: str) -> str:
 def _all_origins(context: RequestContext, job: JobId) -> dict[JobId, NodeId]:
     """Return the origin of each job that an id can mean, including jobs with only results here."""
     scheduler = context.node.scheduler
-    views = scheduler.named(job)
+    views = scheduler.catalogue.named(job)
     stored = scheduler.sink.origins(job)
     if stored and all(map(is_void, views)):
         return stored
@@ -124,7 +124,7 @@ def _completed(context: RequestContext, prefix: str, known: Iterable[JobId]) -> 
     stubs = context.node.scheduler.archive.stubs.by_name
 
     def id_of(job: JobId) -> JobId:
-        if view := context.node.scheduler.find(job):
+        if view := context.node.scheduler.catalogue.find(job):
             return given_id(view)
         long_id = stubs[job].long_id if job in stubs else None
         return long_id or untagged(parse_id(job).first)

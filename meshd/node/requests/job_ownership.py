@@ -12,7 +12,7 @@ from protocols.job import Requester
 
 def operator_refusal(context: RequestContext, view: JobView, verb: str) -> MeshError | None:
     """Return the error for a request such as "cancel", or None if this node may make it."""
-    if context.node.scheduler.has_say(context.me, view.job):
+    if context.node.scheduler.catalogue.has_say(context.me, view.job):
         return None
     home = context.names.name_of(view.row.home or context.me)
     message = f"{given_id(view)} belongs to the operator of {home}, and not to this node's"

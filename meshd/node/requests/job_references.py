@@ -27,10 +27,10 @@ def removed_reference(context: RequestContext, job: str | None, name: JobId) -> 
 
     A submission with an id thus stays idempotent after the removal of a job that it names.
     """
-    scheduler = context.node.scheduler
-    if job is None or scheduler.named(name):
+    catalogue = context.node.scheduler.catalogue
+    if job is None or catalogue.named(name):
         return None
-    for view in scheduler.named(JobId(job)):
+    for view in catalogue.named(JobId(job)):
         if is_void(view) or not context.caller.sees(view.row.user):
             continue
         spec = view.row.spec

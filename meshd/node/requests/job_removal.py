@@ -67,7 +67,7 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
         return (yield from _confirmed(context, [removal]))
     if view is None or not removals.is_in_charge(job):
         message = f"this node neither accepted nor leads {_name(context, job)}"
-        if context.node.scheduler.has_departed(job):
+        if context.node.scheduler.catalogue.has_departed(job):
             message = f"this node was replaced as a guardian of {_name(context, job)}"
         advice = f"remove its outputs on {_latest_home(context, job)}"
         raise MeshError("not-leading", f"{message}; {advice}")
@@ -77,7 +77,9 @@ def remove_jobs(context: RequestContext, request: JobDeletion) -> Procedure[Jobs
 def _needs_inspection(context: RequestContext, job: JobId, view: JobView, folder: str) -> bool:
     """Return whether other nodes must say who has a job's outputs, or who is in charge of it."""
     scheduler = context.node.scheduler
-    if view.row.status is JobStatus.RUNNING or not scheduler.has_say(context.me, view.job):
+    if view.row.status is JobStatus.RUNNING or not scheduler.catalogue.has_say(
+        context.me, view.job
+    ):
         return False
     removals = scheduler.removals
     return bool(folder) if removals.is_in_charge(job) else not removals.results(job)
@@ -122,9 +124,9 @@ def _remove_ended(context: RequestContext) -> Procedure[JobsDeleted]:
     scheduler = context.node.scheduler
     archived = scheduler.archive.stubs.by_name
     jobs = set()
-    for name in sorted({*scheduler.names(), *scheduler.sink.by_job, *archived}):
+    for name in sorted({*scheduler.catalogue.names(), *scheduler.sink.by_job, *archived}):
         if not scheduler.sink.is_managed(name):
-            view = scheduler.find(name)
+            view = scheduler.catalogue.find(name)
             jobs.add(first_id(view) if view else parse_id(name).first)
     begun: list[_Removal] = []
     for job in sorted(jobs):
@@ -145,7 +147,7 @@ def _forget(context: RequestContext, job: JobId, folder: str = "") -> Procedure[
     rows = context.node.scheduler.removals.results(job)
     sizes = {cid: context.node.blobs.pins.sizes.get(cid, 0) for row in rows for cid in row.cids}
     deleted = DeletedJob(job, _name(context, job), len(rows), sum(sizes.values()))
-    has_departed = any(map(context.node.scheduler.has_departed, attempt_ids(job)))
+    has_departed = any(map(context.node.scheduler.catalogue.has_departed, attempt_ids(job)))
     if has_departed or context.node.recovery.may_have_unknown_guardians(job):
         deleted = replace(deleted, record_may_remain=True)
     yield JobForgotten(
@@ -184,9 +186,9 @@ def _is_pending(context: RequestContext, removal: _Removal) -> bool:
 def _refusal(context: RequestContext, job: JobId, *, force: bool) -> MeshError | None:
     scheduler = context.node.scheduler
     removals = scheduler.removals
-    view = scheduler.latest_attempt(job)
+    view = scheduler.catalogue.latest_attempt(job)
     name = _name(context, job)
-    if scheduler.sink.is_managed(job) or job in scheduler.coordinator.store.service_turns:
+    if scheduler.sink.is_managed(job) or scheduler.catalogue.is_turn(job):
         message = f"{name} is part of a service or of another job, which deletes it in time"
         return MeshError("job-in-use", message)
     error = view and operator_refusal(context, view, "remove")
@@ -221,5 +223,5 @@ def _latest_home(context: RequestContext, job: JobId) -> str:
 
 
 def _name(context: RequestContext, job: JobId) -> str:
-    view = context.node.scheduler.latest_attempt(job)
+    view = context.node.scheduler.catalogue.latest_attempt(job)
     return given_id(view) if view else untagged(job)

@@ -50,7 +50,7 @@ def resolve_reuse(context: RequestContext, spec: JobSpec, job: str | None = None
 
 def reuse_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
     """Return a warning if the job in `reuse` has not ended."""
-    view = context.node.scheduler.latest_attempt(spec.reuse) if spec.reuse else None
+    view = context.node.scheduler.catalogue.latest_attempt(spec.reuse) if spec.reuse else None
     if view is None or view.row.status is not JobStatus.RUNNING:
         return []
     return [

@@ -50,7 +50,7 @@ def inspect_runs(context: RequestContext, request: RunsInspection) -> Procedure[
         return RunsObserved(())
     if leader := other_leader(context, view):
         return RunsObserved((), warnings=(f"{name} is led by {leader}; ask there about its runs",))
-    inspection = _Inspection(context, context.node.scheduler.coordinator.store.jobs[view.job])
+    inspection = _Inspection(context, context.node.scheduler.catalogue.led[view.job])
     inspection.add_holders(request)
     for _ in range(ROUNDS):
         unanswered = inspection.unanswered()

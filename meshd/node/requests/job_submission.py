@@ -133,7 +133,7 @@ def _admitted(
 ) -> JobAdmitted:
     """Return the result of a submission, with the warnings that the job's present state adds."""
     scheduler = context.node.scheduler
-    view = scheduler.latest_attempt(job) or find_job(context, job)
+    view = scheduler.catalogue.latest_attempt(job) or find_job(context, job)
     wait = JobWaits(context).of(view.job)
     late = [f"the job {wait.message}"] if wait and wait.after_deadline else []
     risks = durability_warnings(view, scheduler.replicator.durability(view.job, view.row.spec))

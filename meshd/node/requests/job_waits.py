@@ -62,7 +62,7 @@ class JobWaits:
         scheduler = context.node.scheduler
         self._context = context
         self._name_of = context.names.name_of
-        self._store = scheduler.coordinator.store
+        self._catalogue = scheduler.catalogue
         self._now = context.clock.now()
         own = partial(_own_runs, scheduler.runner)
         self._conditions = Conditions(
@@ -72,7 +72,7 @@ class JobWaits:
 
     def of(self, name: JobId) -> WaitStatus | None:
         """Return what a job waits for, or None if it has a running shard or is not led here."""
-        job = self._store.running.get(name)
+        job = self._catalogue.running.get(name)
         wait = self._conditions.of_job(job) if job else None
         if job is None or wait is None:
             return None
@@ -103,7 +103,7 @@ class JobWaits:
 
     def of_shard(self, name: JobId, number: int) -> ShardWait | None:
         """Return what a row waits for, or None if it runs, is over, or is not led here."""
-        job = self._store.jobs.get(name)
+        job = self._catalogue.led.get(name)
         wait = self._conditions.of_row(job, number) if job else None
         return self._shard_wait(wait) if wait else None
 

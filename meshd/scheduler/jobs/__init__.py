@@ -9,6 +9,6 @@ A node can have four roles in a job, and each role has a package:
 
 The roles usually run on different nodes, so they talk only by messages. What they share, such as
 `states` and `identity`, lies beside them. So does what joins the roles of one node: `scheduler` is
-the state machine that dispatches each event to a role. In messages and arguments, a job's
-coordinator is called its "scheduler".
+the state machine that dispatches each event to a role, and `catalogue` looks up jobs for the rest
+of the node. In messages and arguments, a job's coordinator is called its "scheduler".
 """

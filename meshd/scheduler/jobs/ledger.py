@@ -265,7 +265,9 @@ class UsageLedger:
         """Start an entry for the job whose row is among `effects`. A refused job has no row."""
         keys = (each.key for each in effects if isinstance(each, Persist) and each.value)
         key = next((key for key in keys if key.startswith(JOB_ROW.prefix)), None)
-        view = self._scheduler.find(JobId(key.removeprefix(JOB_ROW.prefix))) if key else None
+        view = (
+            self._scheduler.catalogue.find(JobId(key.removeprefix(JOB_ROW.prefix))) if key else None
+        )
         if view is None:
             return
         if view.job in self._accounts:  # The node has forgotten an earlier job with this id.
@@ -277,7 +279,7 @@ class UsageLedger:
         self._accounts[view.job] = self._changed[view.job] = account
 
     def _on_report(self, account: _Account, report: ReportJob) -> None:
-        job = self._scheduler.coordinator.store.jobs.get(report.job)
+        job = self._scheduler.catalogue.led.get(report.job)
         if report.shard is None and report.what != "starved":  # A review reads every receipt.
             self._review(account)
         elif job and report.shard is not None and report.what in ("finished", "delivered"):
@@ -302,7 +304,7 @@ class UsageLedger:
         """Count all receipts that the node has for a job, and close the entry if it has ended."""
         scheduler = self._scheduler
         job = account.entry.id
-        view = scheduler.find(job)
+        view = scheduler.catalogue.find(job)
         if view is None:
             if not scheduler.replicator.is_replicated(job):
                 self._close(account, JobStatus.UNKNOWN, 0)

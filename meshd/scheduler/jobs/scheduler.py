@@ -1,7 +1,7 @@
 """The job subsystem's state machine, which dispatches each event and message to a component.
 
 The components are public attributes of `Scheduler`, so that callers can query them directly.
-`Scheduler.view` returns a summary of all of them.
+`Scheduler.catalogue` looks up jobs, and `Scheduler.view` returns a summary of all components.
 """
 
 from __future__ import annotations
@@ -61,12 +61,12 @@ from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.archive import JobArchive
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id
+from meshd.scheduler.jobs.catalogue import JobCatalogue
 from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.coordinator.store import persist_first
-from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT, JobReplicator
 from meshd.scheduler.jobs.holder.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
@@ -74,8 +74,6 @@ from meshd.scheduler.jobs.holder.stealing import WorkStealing
 from meshd.scheduler.jobs.identity import (
     JOB_EXISTS,
     identity_of,
-    is_void,
-    meant_by_id,
 )
 from meshd.scheduler.jobs.job_ids import IdKind, parse_id
 from meshd.scheduler.jobs.ownership import Ownership
@@ -85,7 +83,7 @@ from meshd.scheduler.jobs.removals import JobRemovals
 from meshd.scheduler.jobs.run_queries import RunQueries
 from meshd.scheduler.jobs.sink.result_retention import ResultRetention
 from meshd.scheduler.jobs.sink.sink import Sink
-from meshd.scheduler.jobs.states import JobRow, JobStatus, JobView
+from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
 from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
@@ -225,8 +223,9 @@ class Scheduler:
             zones=zones,
             placement=placement,
         )
+        self.broker = self.coordinator.broker
         self.runner = self._new_runner(context, policy)
-        self._add_sink(context, blobs, retention)
+        self._add_records(context, blobs, retention)
         self.stealing = WorkStealing(me, self.loads, self.runner, context.pace, context.outages)
         self._add_host(zones)
         self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, context.pace)
@@ -237,8 +236,11 @@ class Scheduler:
         self._deadlines: dict[_Side, Instant | None] = {}
         """The next deadline of each side that has handled no event since it was asked."""
 
-    def _add_sink(self, context: NodeContext, blobs: Blobs, retention: Retention) -> None:
-        """Create the parts that store results and delete them, and name the sources of repairs."""
+    def _add_records(self, context: NodeContext, blobs: Blobs, retention: Retention) -> None:
+        """Create the parts that find, store and delete records, and name the sources of repairs."""
+        self.catalogue = JobCatalogue(
+            self._me, self.coordinator, self.replicator, self.recovery, self.ownership
+        )
         hops = self._receipts.take_result_hops
         self.sink = Sink(context, hops, self._has_ended, blobs.repairs, self.ownership)
         self.archive = JobArchive(self._me, self.coordinator, self.replicator, self.sink)
@@ -260,7 +262,7 @@ class Scheduler:
             OwnerKind.CHECKPOINT: lambda key: self._nodes_of(key[0]),
             OwnerKind.RESULT: self._maker_of,
         }
-        blobs.released.listeners.append(self.coordinator.broker.transfer_costs.forget_size)
+        blobs.released.listeners.append(self.broker.transfer_costs.forget_size)
 
     def _add_host(self, zones: ZoneDirectory | None) -> None:
         """Create the host of child jobs, or else connect the coordinator directly to the sink."""
@@ -328,35 +330,9 @@ class Scheduler:
             results_awaited=len(self.sink.expected),
         )
 
-    def jobs(self) -> tuple[JobView, ...]:
-        """Return the jobs that this node leads, and those submitted here that another now leads."""
-        led = self.coordinator.view()
-        names = {view.job for view in led}
-        others = (view for view in self.replicator.view() if view.job not in names)
-        return (*led, *(view for view in others if view.row.home == self._me))
-
-    def names(self) -> set[JobId]:
-        """Return the ids of all jobs that this node coordinates or replicates."""
-        return {*self.coordinator.names(), *self.replicator.names()}
-
     def find(self, job: JobId) -> JobView | None:
-        """Return a snapshot of a job from the coordinator or else from a replica, or None."""
-        if job in self.recovery.led_elsewhere:
-            return self.recovery.led_elsewhere[job][0]
-        return self.coordinator.find(job) or self.replicator.find(job)
-
-    def latest_attempt(self, job: JobId) -> JobView | None:
-        """Return a snapshot of the latest attempt at a job that this node knows, or None."""
-        views = map(self.find, reversed(list(attempt_ids(job))))
-        return next((view for view in views if view is not None), None)
-
-    def named(self, job: JobId) -> list[JobView]:
-        """Return the latest attempts at the jobs that an id or an identity can mean here.
-
-        There are several only if the id is ambiguous, as `identity.meant_by_id` explains.
-        """
-        views = map(self.latest_attempt, self._identities(job))
-        return meant_by_id([view for view in views if view is not None], self._me)
+        """Return `catalogue.find(job)`. Scripts that inspect a simulated node use this name."""
+        return self.catalogue.find(job)
 
     def identity_for(self, job: JobId, now: Instant) -> JobId:
         """Return the identity under which to submit a job whose id a user has chosen.
@@ -369,60 +345,27 @@ class Scheduler:
         is_mixed = any(node not in directory.suspects for node in earlier)
         # A node of an earlier release may still have the results of a removed job with this id.
         is_used = self.removals.awaited(job) or self.removals.was_removed(job, self._me)
-        is_free = self.find(job) is None and not is_used and parse_id(job).kind is IdKind.USER
+        is_free = (
+            self.catalogue.find(job) is None and not is_used and parse_id(job).kind is IdKind.USER
+        )
         return job if is_mixed and is_free else identity_of(job, self._me, now)
-
-    def durability(self, job: JobId) -> Durability | None:
-        """Return how well a job is protected against lost disks, or None if it is unknown here."""
-        known = self._coordinated(job) or self.replicator.find(job)
-        return None if known is None else self.replicator.durability(job, known.row.spec)
-
-    def has_say(self, node: NodeId, job: JobId) -> bool:
-        """Return whether a job is known here, and a user's request at `node` counts for it."""
-        row = self._row_of(job)
-        return row is not None and self.ownership.has_say(node, row.home, row.owner)
-
-    def _identities(self, job: JobId) -> list[JobId]:
-        """Return an id, and each of its identities of which this node has any record."""
-        indexes = (self.coordinator.store.identities, self.replicator.identities)
-        return [job, *sorted({name for index in indexes for name in index.of(job)})]
-
-    def has_departed(self, job: JobId) -> bool:
-        """Return whether a job with this id was submitted here, and has moved to other nodes."""
-        departed = self.replicator.departed.jobs
-        names = (job, *self.replicator.departed.identities.of(job))
-        return any(name in departed and self.find(name) is None for name in names)
-
-    def _is_taken(self, job: JobId) -> bool:
-        """Return whether a job with this id exists, even if this node has ceased to guard it."""
-        for name in self._identities(job):
-            view = self.latest_attempt(name)
-            if self.replicator.is_replicated(name) if view is None else not is_void(view):
-                return True
-        return self.has_departed(job) or bool(self.archive.stubs.named(job))
 
     def _coordinated(self, job: JobId) -> ActiveJob | None:
         return self.coordinator.store.jobs.get(job)
 
     def _has_ended(self, job: JobId) -> bool | None:
         """Return whether the latest attempt at a job has ended, or None if it is unknown here."""
-        row = self._row_of(job)
+        row = self.catalogue.row_of(job)
         if row is not None and row.status is JobStatus.RUNNING:
             return False
         for name in reversed(list(attempt_ids((row and row.retry_of) or job))):
-            if latest := self._row_of(name):
+            if latest := self.catalogue.row_of(name):
                 return latest.status is not JobStatus.RUNNING
             if name in self.archive.stubs.by_name:
                 return True
             if name in self.sink.by_job:  # Only other nodes guard this attempt.
                 break
         return None
-
-    def _row_of(self, job: JobId) -> JobRow | None:
-        if job in self.recovery.led_elsewhere:
-            return self.recovery.led_elsewhere[job][0].row
-        known = self._coordinated(job) or self.replicator.find(job)
-        return None if known is None else known.row
 
     def next_deadline(self) -> Instant | None:
         known = self._deadlines
@@ -586,13 +529,15 @@ class Scheduler:
     ) -> list[Effect]:
         match event:
             case JobSubmitted(job=job, given_id=given):
-                if given and self._is_taken(given):
+                if given and self.catalogue.is_taken(given):
                     return [ReportJob(job, "refused", code=JOB_EXISTS)]
                 return self.coordinator.submit(event, now)
-            case JobRetried(job=job) | JobCancelled(job=job) if not self.has_say(self._me, job):
+            case JobRetried(job=job) | JobCancelled(job=job) if not self.catalogue.has_say(
+                self._me, job
+            ):
                 return []
             case JobRetried(job=job):
-                view = self.find(job)
+                view = self.catalogue.find(job)
                 return [] if view is None else self._retry(view, event.lost or (), now)
             case JobCancelled(job=job, user=user):
                 return self._cancel(job, None if user is UNSET else user, now)
@@ -627,7 +572,7 @@ class Scheduler:
         if replica is None or source not in replica.raft.others:
             return []
         is_same_job = request.ends_at == replica.raft.hard_state.ends_at
-        if not (is_same_job and self.has_say(source, request.job)):
+        if not (is_same_job and self.catalogue.has_say(source, request.job)):
             return []
         return self.coordinator.cancel(request.job, now, Requester(source, request.user))
 
@@ -686,7 +631,7 @@ class Scheduler:
         """Return the node that has made a result, if this node knows its job."""
         name, shard = result
         if name not in self._makers:
-            view = self.find(name)
+            view = self.catalogue.find(name)
             self._makers[name] = [row.holder for row in view.rows] if view else []
         return self._makers[name][shard : shard + 1]
 
@@ -718,7 +663,6 @@ class Scheduler:
             case StatementAccepted(author=author, body=Bookings() as bookings):
                 self.loads.shared.on_statement(author, bookings)
             case StatementAccepted(author=author, body=Presence() as presence, issued_at=issued_at):
-                self.gaps.incarnations.on_presence(author, issued_at)
                 issued_at = clocks.local_time(author, issued_at)
                 self.loads.set_idle_beacon(author, presence.idle, issued_at)
                 self.runner.renewals.review_quiet(now)

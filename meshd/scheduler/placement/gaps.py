@@ -7,8 +7,7 @@ from dataclasses import replace
 from meshd.core import PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT
-from meshd.scheduler.placement.incarnations import Incarnations
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT, PROMPT
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.files import FILE_PORT
 from protocols.types import SECOND, Instant, NodeId
@@ -33,7 +32,6 @@ class Gaps:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
-        self.incarnations = Incarnations(router)
         self._since: Instant = 0
         self._bounds: dict[NodeId, Instant | None] = {}
 
@@ -71,6 +69,13 @@ class Gaps:
     def is_intermittent(self, node: NodeId, now: Instant) -> bool:
         """Return whether passes connect this node and another."""
         return self._router.is_intermittent(node, now)
+
+    def presence_if_in_contact(self, node: NodeId, now: Instant) -> Instant | None:
+        """Return `Directory.presence_at`, or None if a node is suspected or has no prompt route."""
+        router = self._router
+        if node in router.directory.verdicts or not router.is_reachable(node, now, PROMPT):
+            return None
+        return router.directory.presence_at(node)
 
     def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)

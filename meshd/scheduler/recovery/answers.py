@@ -51,11 +51,11 @@ def _unreplicated_record(
     scheduler: Scheduler, asker: NodeId, request: ReadRecord
 ) -> dict[str, bytes]:
     """Return the rows of an ended job without guardians that another job may follow, or none."""
-    job = scheduler.coordinator.store.jobs.get(request.job)
+    job = scheduler.catalogue.led.get(request.job)
     if job is None or not job.row.spec.publish or job.row.deadline != request.ends_at:
         return {}
     is_open = job.row.status in (JobStatus.RUNNING, JobStatus.UNKNOWN)
-    if is_open or not scheduler.has_say(asker, job.name):
+    if is_open or not scheduler.catalogue.has_say(asker, job.name):
         return {}
     accepted = dataclasses.replace(job, row=replace(job.row, status=JobStatus.RUNNING))
     return job_to_rows(accepted) | end_row(job.row)
@@ -88,4 +88,4 @@ def _replica_for(scheduler: Scheduler, asker: NodeId, job: JobId) -> ReplicatedJ
     if replica is None or not replica.has_job:
         return None
     is_member = asker == replica.home or asker in replica.raft.others
-    return replica if is_member or scheduler.has_say(asker, job) else None
+    return replica if is_member or scheduler.catalogue.has_say(asker, job) else None

@@ -122,7 +122,7 @@ class JobRecovery:
         cannot answer is left out.
         """
         inquiry = self._inquiries.get(job)
-        view = self._scheduler.latest_attempt(job) if inquiry else None
+        view = self._scheduler.catalogue.latest_attempt(job) if inquiry else None
         if inquiry is None or view is None or view.row.status is JobStatus.COMPLETED:
             return []
         named = {*inquiry.sources, view.row.home, view.row.spec.sink, *view.row.sinks}
@@ -135,7 +135,7 @@ class JobRecovery:
         """Return whether a restore may have hidden guardians of a job from its removal here."""
         if self.restored_at is None:
             return False
-        view = self._scheduler.latest_attempt(job)
+        view = self._scheduler.catalogue.latest_attempt(job)
         if view is None:  # It may have been submitted after the backup.
             return bool(self._scheduler.sink.rows_of(job, {self._me}))
         if not view.row.is_restored or view.row.spec.guardians == 1:
@@ -177,7 +177,10 @@ class JobRecovery:
         for name, nodes in HOLDERS_ROW.read(rows):
             job = JobId(name)
             self._state.holders[job] = nodes
-            if not (self._scheduler.archive.lacks([job]) or self._scheduler.latest_attempt(job)):
+            if not (
+                self._scheduler.archive.lacks([job])
+                or self._scheduler.catalogue.latest_attempt(job)
+            ):
                 effects += self._state.forget_holders(job)
         return effects
 
@@ -284,7 +287,11 @@ class JobRecovery:
         self.questions.reset_backoff(source)
         effects = self._ask(source, now)
         for found in answer.found:
-            view = self._scheduler.latest_attempt(found.job) if found.job in answer.jobs else None
+            view = (
+                self._scheduler.catalogue.latest_attempt(found.job)
+                if found.job in answer.jobs
+                else None
+            )
             if view and found.ends_at and self._may_guard(source, view.row):
                 effects += self._state.add_holders(found.job, [source])
             if inquiry := self._inquiries.get(found.job):
@@ -295,7 +302,7 @@ class JobRecovery:
         self, inquiry: Inquiry, source: NodeId, found: FoundAttempt, now: Instant
     ) -> list[Effect]:
         """Poll a node that knows a job, and record its attempt if the backup lacks that."""
-        view = self._scheduler.latest_attempt(inquiry.job)
+        view = self._scheduler.catalogue.latest_attempt(inquiry.job)
         if view is None:
             return []
         is_sinks_answer = source == view.sink and not found.ends_at
@@ -331,7 +338,7 @@ class JobRecovery:
 
     def _awaited(self, inquiry: Inquiry) -> JobId | None:
         """Return the latest attempt at a job if its state has to come from others, else None."""
-        view = self._scheduler.latest_attempt(inquiry.job)
+        view = self._scheduler.catalogue.latest_attempt(inquiry.job)
         return view.job if view and self._is_unknown(view.job) else None
 
     def _poll(self, inquiry: Inquiry, now: Instant) -> list[Effect]:
@@ -430,7 +437,7 @@ class JobRecovery:
                 self._state.led_elsewhere.pop(attempt, None)
             elif self._is_guarded(attempt):
                 effects += self._forget(attempt)
-        view = self._scheduler.latest_attempt(inquiry.job)
+        view = self._scheduler.catalogue.latest_attempt(inquiry.job)
         if view is not None and self._is_unknown(view.job):
             if not inquiry.pins:
                 inquiry.pins = sorted({cid for cid in view.row.spec.cids if cid in self._stored})

@@ -202,7 +202,7 @@ class TurnDriver(ABC, Generic[Driven]):
             return []
         if view is None or view.row.status is not JobStatus.COMPLETED:
             return self._on_job_failed(service, view.row.code if view else "unknown-job", now)
-        answers = last_run(self._scheduler.coordinator.store, job).answers
+        answers = last_run(self._scheduler.catalogue.led.get(job)).answers
         count = _request_count(service, view)
         failure = self._check_answers(service, answers, count)
         self._on_job_ended(service, failure, now)
@@ -271,7 +271,7 @@ class TurnDriver(ABC, Generic[Driven]):
         assert service.row.job is not None
         view = self._scheduler.coordinator.find(service.row.job)
         failure = TurnFailure(
-            code, last_run(self._scheduler.coordinator.store, service.row.job).message
+            code, last_run(self._scheduler.catalogue.led.get(service.row.job)).message
         )
         self._on_job_ended(service, failure, now)
         has_run = view and view.rows[0].failures and code not in (*INPUT_ERRORS, DAMAGED)
@@ -493,7 +493,7 @@ class TurnDriver(ABC, Generic[Driven]):
         """Build the job that runs one turn on `node`."""
         row = service.row
         runs = row.runs + 1
-        while self._scheduler.named(job := turn_id(service.name, runs)):
+        while self._scheduler.catalogue.named(job := turn_id(service.name, runs)):
             runs += 1  # A user has given this id to a job, which the turn must not hide.
         service.row = replace(row, runs=runs)
         self._follow(job, service)
@@ -523,9 +523,8 @@ class TurnDriver(ABC, Generic[Driven]):
         self, service: Driven, job: JobId, kind: RunKind, failure: TurnFailure | None, now: Instant
     ) -> None:
         """Add a run to the service's log, if it has failed or has written to standard error."""
-        coordinator = self._scheduler.coordinator
-        stderr = last_run(coordinator.store, job).stderr
-        if not (stderr or failure) or (view := coordinator.find(job)) is None:
+        stderr = last_run(self._scheduler.catalogue.led.get(job)).stderr
+        if not (stderr or failure) or (view := self._scheduler.coordinator.find(job)) is None:
             return
         entry = LoggedTurn(
             turn=service.row.turn + 1,
@@ -541,11 +540,11 @@ class TurnDriver(ABC, Generic[Driven]):
 
     def _follow(self, job: JobId, service: Driven) -> None:
         self._jobs[job] = service
-        self._scheduler.coordinator.store.service_turns.add(job)
+        self._scheduler.coordinator.mark_turn(job)
 
     def _release(self, job: JobId) -> None:
         del self._jobs[job]
-        self._scheduler.coordinator.store.service_turns.discard(job)
+        self._scheduler.coordinator.release_turn(job)
 
     def _drop_jobs(self, service: Driven) -> list[Effect]:
         """Cancel and delete a service's turn, its warm standby and its pending update."""

@@ -121,7 +121,7 @@ class TurnHosts:
             held = self._scheduler.runner.held.values()
             return any(x.offer.job == service.row.job and x.state is RunState.QUEUED for x in held)
         spec = service.row.spec
-        expected_ns = self._scheduler.coordinator.broker.expect(spec, spec.shards[0])
+        expected_ns = self._scheduler.broker.expect(spec, spec.shards[0])
         patience_ns = (expected_ns + self._lag_ns(node, now)) << service.moves
         return now >= service.submitted_at + patience_ns
 
@@ -158,7 +158,7 @@ class TurnHosts:
         outages = self._router.outages
         if node is None or not outages.may_stop(node):
             return False
-        expected_ns = self._scheduler.coordinator.broker.expect(spec, spec.shards[0])
+        expected_ns = self._scheduler.broker.expect(spec, spec.shards[0])
         turn_ns = max(turn_end(service, at) - at, expected_ns + TURN_MARGIN_NS)
         return outages.obstacle(node, at, turn_ns) is not None
 

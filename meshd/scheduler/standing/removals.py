@@ -76,7 +76,7 @@ class Removals:
     def _is_needed(self, file: PublishedFile) -> bool:
         if any(duty.is_unfinished(duty.task_id(self._me, file)) for duty in self._duties()):
             return True
-        running = self._scheduler.coordinator.store.running
+        running = self._scheduler.catalogue.running
         names = (name for name in running if not is_task(name))
         self._inputs = {name: self._inputs_of(name) for name in names}
         return any(file.cid in inputs for inputs in self._inputs.values())
@@ -84,5 +84,5 @@ class Removals:
     def _inputs_of(self, job: JobId) -> frozenset[Cid | None]:
         if job in self._inputs:
             return self._inputs[job]
-        shards = self._scheduler.coordinator.store.running[job].row.spec.shards
+        shards = self._scheduler.catalogue.running[job].row.spec.shards
         return frozenset(shard.input for shard in shards if shard.held_by == self._me)

@@ -285,7 +285,7 @@ class _JobClients:
         if view := node.scheduler.find(attempt):  # A restored node may have found later attempts.
             self._first_ids[attempt] = first_id(view)
             answer = replace(answer, attempt=attempt_number(view))
-        if durability := node.scheduler.durability(attempt):
+        if durability := node.scheduler.catalogue.durability(attempt):
             answer = replace(answer, guardians_wanted=durability.wanted, durable=durability.is_safe)
         self._log.complete(invoked, "ok", answer)
 
@@ -300,7 +300,7 @@ class _JobClients:
     def final_reads(self) -> None:
         survivors = list(_survivors(self._world))
         for job in dict.fromkeys(self._first_ids.values()):
-            views = [node.scheduler.latest_attempt(job) for _, node in survivors]
+            views = [node.scheduler.catalogue.latest_attempt(job) for _, node in survivors]
             if survivors and not any(views):
                 self._log.instant(survivors[0][0].name, ReadJob(job), "unknown-job", final=True)
             for (host, node), view in zip(survivors, views, strict=True):
@@ -409,7 +409,7 @@ def _survivors(world: World) -> Iterator[tuple[Host, Node]]:
 
 
 def _latest(host: Host, job: str) -> JobView | None:
-    return host.node.scheduler.latest_attempt(JobId(job)) if host.node else None
+    return host.node.scheduler.catalogue.latest_attempt(JobId(job)) if host.node else None
 
 
 def _content(spec: JobSpec) -> str:

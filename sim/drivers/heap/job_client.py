@@ -81,7 +81,9 @@ class JobClient:
             view = _latest_attempt(host, log)
             if view is not None and view.row.status is JobStatus.RUNNING:
                 scheduler = host.running.scheduler
-                if scheduler.coordinator.find(view.job) and scheduler.has_say(host.id, view.job):
+                if scheduler.coordinator.find(view.job) and scheduler.catalogue.has_say(
+                    host.id, view.job
+                ):
                     return host.name
         return ""
 
@@ -166,5 +168,5 @@ class _RemovalWatcher(RequestWatcher):
 
 def _latest_attempt(host: Host, log: JobLog) -> JobView | None:
     """Return the latest attempt at a job that a running node knows, but not one of a namesake."""
-    view = host.node.scheduler.latest_attempt(log.job) if host.node else None
+    view = host.node.scheduler.catalogue.latest_attempt(log.job) if host.node else None
     return view if view is not None and view.row.home == log.node else None

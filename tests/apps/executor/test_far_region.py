@@ -54,4 +54,4 @@ async def test_a_worker_leaves_a_far_node_that_turns_out_to_be_busy(
         client = Client(fleet.home(NAMES[0]))
         await trio.to_thread.run_sync(partial(client.post, "/v1/ping", node=NAMES[5]))
         assert await trio.to_thread.run_sync(node_of_a_call, mesh, region) == NAMES[6]
-        assert len(fleet.daemons[NAMES[0]].node.scheduler.jobs()) > 1
+        assert len(fleet.daemons[NAMES[0]].node.scheduler.catalogue.jobs()) > 1

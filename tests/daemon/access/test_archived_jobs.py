@@ -24,9 +24,9 @@ async def test_requests_find_an_archived_job(fast_group, monkeypatch) -> None:
 
     async def ask(method: str, path: str, body=None, token: str = alice):
         for _ in range(5):
-            if scheduler.named("first"):
+            if scheduler.catalogue.named("first"):
                 await shared.ask(bob, "POST", "/jobs/run", {"spec": ECHO})
-        assert not scheduler.named("first")
+        assert not scheduler.catalogue.named("first")
         return await shared.ask(token, method, path, body)
 
     assert [job["job"] for job in (await ask("GET", "/jobs")).json()] == ["first"]

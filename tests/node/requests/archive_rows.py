@@ -10,7 +10,7 @@ from tests.node.requests.request_table import done, row
 async def push_out(mesh) -> None:
     mesh.patch(archive, "RECENT_JOBS_MAX", 1)
     done(await submit(mesh, "later"))
-    assert not mesh.node("a").scheduler.named("x")
+    assert not mesh.node("a").scheduler.catalogue.named("x")
     mesh.patch(archive, "RECENT_JOBS_MAX", 8)
 
 

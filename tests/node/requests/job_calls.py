@@ -53,8 +53,10 @@ async def remove(mesh, job="x", at="a", **flags):
 async def known(mesh, status: JobStatus, job="x", at="a"):
     """Wait until a node knows a job with this status, and return it."""
     scheduler = mesh.node(at).scheduler
-    await mesh.until(lambda: any(view.row.status is status for view in scheduler.named(job)))
-    return scheduler.named(job)[0]
+    await mesh.until(
+        lambda: any(view.row.status is status for view in scheduler.catalogue.named(job))
+    )
+    return scheduler.catalogue.named(job)[0]
 
 
 async def cancelled(mesh, job="x", **keys) -> None:

@@ -186,7 +186,7 @@ async def strict_repetition_of_a_fragile_job(mesh):
 @row("withdrawn", "before any shard ran")
 async def strict_repetition_of_a_job_that_is_then_withdrawn(mesh):
     await withdrawn(mesh)
-    (view,) = mesh.node("a").scheduler.named("x")
+    (view,) = mesh.node("a").scheduler.catalogue.named("x")
     mesh.patch(job_submission, "earlier_submission", lambda *_: view)
     return await withdrawn(mesh)
 
@@ -379,7 +379,7 @@ async def cancellation_by_an_ambiguous_id(mesh):
     scheduler = mesh.node("a").scheduler
     done(await submit(mesh, "x1"))
     done(await submit(mesh, "x2"))
-    both = scheduler.named("x1") + scheduler.named("x2")
+    both = scheduler.catalogue.named("x1") + scheduler.catalogue.named("x2")
     mesh.patch(scheduler, "named", lambda job: both)
     return await cancel(mesh)
 

@@ -41,6 +41,6 @@ def test_the_log_names_the_new_coordinator_once(mesh: Simulation, caplog) -> Non
 
 
 def test_a_job_on_enough_disks_is_not_said_to_lack_guardians(mesh: Simulation) -> None:
-    (view,) = mesh._run.mesh.world.node("a").scheduler.named("x")
+    (view,) = mesh._run.mesh.world.node("a").scheduler.catalogue.named("x")
     (warning,) = durability_warnings(view, Durability(3, 3, is_settled=False))
     assert warning.startswith("x is on 3 disks, but its set of guardians is not confirmed yet")

@@ -30,7 +30,7 @@ from tests.scheduler.jobs.guarded_jobs import (
 
 
 def durability(world, job):
-    return world.node("a").scheduler.durability(job)
+    return world.node("a").scheduler.catalogue.durability(job)
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_a_withdrawn_job_never_runs_and_leaves_its_id_free():
     world.run_for(10 * SECOND)
     submit(world, "a", "x", spec, strict_s=30)
     world.run_for(20 * SECOND)
-    (view,) = world.node("a").scheduler.named(JobId("x"))
+    (view,) = world.node("a").scheduler.catalogue.named(JobId("x"))
     assert view.row.status is JobStatus.COMPLETED
     assert not world.recorder.jobs[withdrawn].reports["offered"]
 
@@ -251,7 +251,7 @@ def test_a_withdrawal_without_a_quorum_is_not_reported_until_it_commits():
     world.partition(["a"])
     job = submit(world, "a", "x", spec_of(world, "a"), strict_s=2)
     world.run_for(10 * SECOND)
-    assert not told and world.node("a").scheduler.coordinator.is_undecided(job)
+    assert not told and world.node("a").scheduler.catalogue.is_undecided(job)
     world.heal()
     world.run_for(20 * SECOND)
     assert told == [("a", "refused", "withdrawn")]
@@ -344,7 +344,7 @@ def test_a_withdrawal_that_has_lapsed_is_no_longer_awaited():
     job = undecided_job(world, deadline_s=10.0)
     world.run_for(10 * SECOND + LAPSE_NS)
     assert status_at(world, "a", job) is JobStatus.UNKNOWN
-    assert not world.node("a").scheduler.coordinator.is_undecided(job)
+    assert not world.node("a").scheduler.catalogue.is_undecided(job)
 
 
 def test_a_strict_job_is_withdrawn_at_its_deadline_and_cannot_be_retried():

@@ -79,7 +79,7 @@ def test_an_archived_job_comes_back_whole(restarts: bool) -> None:
     scheduler = world.node("a").scheduler
     assert scheduler.find(job) is None
     load(world, "nightly")
-    assert scheduler.named(JobId("nightly")) == [before]
+    assert scheduler.catalogue.named(JobId("nightly")) == [before]
     assert len(scheduler.coordinator.names()) <= 2
 
 
@@ -321,7 +321,7 @@ def test_an_earlier_attempt_never_stands_in_for_an_archived_one() -> None:
     assert archived(world) == [job]
     load(world, "nightly")
     run(world)
-    assert world.node("a").scheduler.latest_attempt(job).job == second
+    assert world.node("a").scheduler.catalogue.latest_attempt(job).job == second
 
 
 def test_the_removal_of_all_ended_jobs_empties_the_archive() -> None:

@@ -145,7 +145,7 @@ def job_messages(*kills: Kill) -> list[JobMessage]:
     async def body(mesh) -> None:
         await ScenarioRunner(scenario, topology, mesh).run_to_end()
         living = [host.node.scheduler for host in mesh.world.hosts.values() if host.node]
-        (view,) = mesh.world.node("a").scheduler.jobs()
+        (view,) = mesh.world.node("a").scheduler.catalogue.jobs()
         assert view.row.status is JobStatus.COMPLETED
         assert not any(scheduler.runner.held for scheduler in living)
 

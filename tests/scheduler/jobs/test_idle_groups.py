@@ -175,7 +175,7 @@ def test_earlier_guardians_get_every_heartbeat_and_no_more_jobs_than_they_have_r
     world = full_mesh()
     jobs = waiting_jobs(world)
     assert messages_in(world, sent, 2) == {"AppendRows": 2 * 9, "AppendReply": 2 * 9}
-    disks = [world.node("a").scheduler.durability(job).disks for job in jobs]
+    disks = [world.node("a").scheduler.catalogue.durability(job).disks for job in jobs]
     assert disks == [3] * 9 + [1]
 
 

@@ -44,7 +44,7 @@ def test_two_jobs_with_one_id_and_one_sink_both_deliver_their_own_result(job):
     world.run_for(10 * SECOND)
     sink = world.node("b").scheduler.sink
     for name, identity in identities.items():
-        (view,) = world.node(name).scheduler.named(JobId(job))
+        (view,) = world.node(name).scheduler.catalogue.named(JobId(job))
         assert (view.job, given_id(view), view.row.status) == (identity, job, JobStatus.COMPLETED)
         assert [sink.result(identity, 0)] == list(expected_outputs(specs[name]))
     assert sink.origins(JobId(job)) == {identities[n]: world.host(n).id for n in "ad"}

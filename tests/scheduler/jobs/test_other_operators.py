@@ -110,7 +110,7 @@ def test_a_job_that_is_confined_to_the_other_operator_stays_ours_under_their_lea
     ask(world, leader, JobForgotten(job, everywhere=True))
     for name in "abd":
         restart(world, name)
-        row = world.node(name).scheduler.latest_attempt(job).row
+        row = world.node(name).scheduler.catalogue.latest_attempt(job).row
         assert row.cancelled_by == Requester(world.host("a").id, "ada")
 
 
@@ -135,7 +135,10 @@ def test_a_job_keeps_its_operator_when_its_home_is_forgotten():
     job = long_job(world)
     node = world.node("c")
     node.trust.handle(NodeForgotten(world.host("a").id), world.now)
-    assert [node.scheduler.has_say(world.host(name).id, job) for name in "bc"] == [False, True]
+    assert [node.scheduler.catalogue.has_say(world.host(name).id, job) for name in "bc"] == [
+        False,
+        True,
+    ]
 
 
 def test_every_guardian_remembers_who_removed_the_latest_jobs(monkeypatch):

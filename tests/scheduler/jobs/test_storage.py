@@ -59,7 +59,7 @@ def reboot(world: World) -> None:
 
 
 def view(world: World, job: JobId) -> JobView:
-    found = world.node("a").scheduler.latest_attempt(job)
+    found = world.node("a").scheduler.catalogue.latest_attempt(job)
     assert found is not None
     return found
 

@@ -49,14 +49,14 @@ def test_answers_from_another_node_survive_a_restart(monkeypatch, answers, lines
     world.kill("a")
     world.start("a")
     world.run_for(1)
-    assert last_run(store(world), "t") == TurnRun(lines, "note")
+    assert last_run(store(world).jobs["t"]) == TurnRun(lines, "note")
 
 
 def test_a_failed_turn_has_its_message_and_standard_error(monkeypatch):
     failed = ShardFinished("", "command-failed", "exit code 1", turn=TurnOutput(None, "no funds"))
     world = begin_turn(monkeypatch, lambda _, shard: replace(failed, run=shard.run))
     world.run_for(2 * SECOND)
-    assert last_run(store(world), "t") == TurnRun(None, "no funds", "exit code 1")
+    assert last_run(store(world).jobs["t"]) == TurnRun(None, "no funds", "exit code 1")
 
 
 def test_the_log_stands_for_standard_error_that_the_holder_does_not_report(monkeypatch):
@@ -64,7 +64,7 @@ def test_the_log_stands_for_standard_error_that_the_holder_does_not_report(monke
     world.run_for(SECOND // 2)
     world.inject(world.host("b"), ShardLogged("t/0/1", "note"))
     world.run_for(2 * SECOND)
-    assert last_run(store(world), "t") == TurnRun(None, "note")
+    assert last_run(store(world).jobs["t"]) == TurnRun(None, "note")
 
 
 def test_the_answers_of_a_second_run_never_complete_the_state_of_the_first(monkeypatch):

@@ -34,7 +34,7 @@ def split(world, *groups):
 def durable_job(world, estimate_s):
     job = submit(world, "a", "x", spec_of(world, "a", estimate_s=estimate_s, deadline_s=7200.0))
     world.run_for(SECOND)
-    assert world.node("a").scheduler.durability(job).is_safe
+    assert world.node("a").scheduler.catalogue.durability(job).is_safe
     return job
 
 
@@ -122,7 +122,7 @@ def test_admission_costs_a_new_job_no_round_trip(is_seeded, round_trips):
     job = submit(world, "a", "x", spec_of(world, "a"))
     world.run_for((10 * round_trips + 9) * MILLISECOND)
     assert told == [("a", "accepted", "")]
-    assert world.node("a").scheduler.durability(job).is_safe
+    assert world.node("a").scheduler.catalogue.durability(job).is_safe
 
 
 def test_a_learner_whose_incarnation_is_known_is_admitted_by_its_invitation():

@@ -190,12 +190,6 @@ class JobCoordinator:
         job = self.store.jobs.get(name)
         return job.view() if job else None
 
-    def is_undecided(self, name: JobId) -> bool:
-        """Return whether a strict submission may still be either accepted or withdrawn."""
-        end = self._replicator.proposed_end(name)
-        job = self.store.jobs.get(name)
-        return bool(job and job.awaits_acceptance) or (end is not None and end.code == WITHDRAWN)
-
     def wait_of(self, name: JobId, now: Instant) -> JobWait | None:
         """Return a job's place in this node's queue, or None if none of its shards waits there."""
         job = self.store.running.get(name)
@@ -342,6 +336,13 @@ class JobCoordinator:
         """End a running job as cancelled. Do nothing if the job is unknown or has ended."""
         job = self.store.running.get(name)
         return [] if job is None else self._end(job, JobStatus.CANCELLED, "cancelled", now, by=by)
+
+    def mark_turn(self, name: JobId) -> None:
+        """Treat a job as the turn of a service, which fails instead of moving to another node."""
+        self.store.service_turns.add(name)
+
+    def release_turn(self, name: JobId) -> None:
+        self.store.service_turns.discard(name)
 
     def forget(self, name: JobId) -> list[Effect]:
         """Delete an ended job and its stored rows. A running job is left alone."""

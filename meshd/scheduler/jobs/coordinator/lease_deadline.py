@@ -176,7 +176,7 @@ class LeaseDeadlines:
             return None
         if self.thin_allowance_ns(node, now) or self.is_intermittent(node, now):
             return None
-        return self._loads.gaps.incarnations.if_in_contact(node, now)
+        return self._loads.gaps.presence_if_in_contact(node, now)
 
     def quiet_until(
         self, node: NodeId, presence_at: Instant, renewed_at: Instant, now: Instant
@@ -187,7 +187,7 @@ class LeaseDeadlines:
             presence_at: The presence to which the lease is tied, as `quiet_presence` gave it.
         """
         router = self._router
-        if self._loads.gaps.incarnations.if_in_contact(node, now) != presence_at:
+        if self._loads.gaps.presence_if_in_contact(node, now) != presence_at:
             return 0
         health = router.local_health
         limit = max(renewed_at, health.stalled_at) + router.pace.stretch(LONG_LEASE_NS)

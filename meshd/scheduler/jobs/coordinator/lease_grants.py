@@ -405,7 +405,7 @@ class LeaseGrants:
         is_quiet = watch.quiet_presence is not None and row.phase is Phase.HELD
         if (
             is_quiet
-            and self._loads.gaps.incarnations.of(row.holder) == watch.quiet_presence
+            and self._router.directory.presence_at(row.holder) == watch.quiet_presence
             and due_at < review_at
         ):
             review_at = self._deadlines.quiet_review_at(now)

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from meshd.scheduler.jobs.coordinator.store import JobStore
+from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from protocols.job import TurnOutput, stderr_end
-from protocols.types import JobId
 
 
 class TurnRun(NamedTuple):
@@ -24,12 +23,11 @@ class TurnRun(NamedTuple):
     """The reason why the run has failed, or "" if it has succeeded or its holder gave none."""
 
 
-def last_run(store: JobStore, name: JobId) -> TurnRun:
+def last_run(job: ActiveJob | None) -> TurnRun:
     """Return the latest run of a turn's job, which is empty if the job is unknown.
 
     The job's log stands for the standard error if the holder was lost, or runs release 0.7.0.
     """
-    job = store.jobs.get(name)
     if job is None:
         return TurnRun()
     row = job.shards[0]

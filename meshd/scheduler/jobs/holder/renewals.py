@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from meshd.core import PayloadLost
+from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.timing import QUIET_FACTOR
 from meshd.scheduler.placement.gaps import Gaps
@@ -32,8 +33,9 @@ class Renewals:
     coordinator expects none sooner, because it predicts the same contact.
     """
 
-    def __init__(self, me: NodeId, gaps: Gaps) -> None:
+    def __init__(self, me: NodeId, directory: Directory, gaps: Gaps) -> None:
         self._me = me
+        self._directory = directory
         self._gaps = gaps
         self.due_at: Instant | None = None
         self._silent_until: dict[NodeId, Instant] = {}
@@ -47,7 +49,7 @@ class Renewals:
         """Schedule a new lease's first renewal, which is early because `Accept` may be lost."""
         self.due_by(now + renewal_ns(shard.offer))
         if (own := shard.offer.quiet_presence) is not None:
-            theirs = self._gaps.incarnations.if_in_contact(shard.scheduler, now)
+            theirs = self._gaps.presence_if_in_contact(shard.scheduler, now)
             if theirs is not None:
                 self._quiet[shard.lease] = (shard.scheduler, theirs, own)
 
@@ -60,8 +62,8 @@ class Renewals:
     def review_quiet(self, now: Instant) -> None:
         """Renew at once, and often from then on, where either end of a quiet lease is in doubt."""
         for lease, (node, theirs, own) in list(self._quiet.items()):
-            is_same = self._gaps.incarnations.of(self._me) == own and node not in self._unreached
-            if not is_same or self._gaps.incarnations.if_in_contact(node, now) != theirs:
+            is_same = self._directory.presence_at(self._me) == own and node not in self._unreached
+            if not is_same or self._gaps.presence_if_in_contact(node, now) != theirs:
                 del self._quiet[lease]
                 self.due_by(now)
 

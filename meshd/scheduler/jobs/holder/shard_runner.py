@@ -145,7 +145,7 @@ class ShardRunner:
         self.stopped = StoppedRuns()
         self._job_deadlines: Timers[Lease] = Timers()
         self._gaps = gaps
-        self.renewals = Renewals(me, gaps)
+        self.renewals = Renewals(me, context.directory, gaps)
         self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
         self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
         self._reports = ShardReports(context, self._messenger, self.renewals, receipts)

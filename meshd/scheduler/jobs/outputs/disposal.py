@@ -114,7 +114,7 @@ class OutputDisposal:
 
     def restore(self, now: Instant) -> None:
         self._started_at = now
-        for job in self._scheduler.coordinator.store.jobs.values():
+        for job in self._scheduler.catalogue.led.values():
             if job.row.spec.publish and job.row.retry_of and job.has_ended:
                 self._watch(job, now)
         if self._reconciled:
@@ -180,8 +180,8 @@ class OutputDisposal:
         """Ask each holder of superseded files to discard a page of them, and to send its list."""
         if self._scheduler.archive.lacks([job]):
             return [*self.retries.send(job, (), None, now), *self._scheduler.archive.load([job])]
-        view = self._scheduler.find(job)
-        view = view and self._scheduler.latest_attempt(first_id(view))
+        view = self._scheduler.catalogue.find(job)
+        view = view and self._scheduler.catalogue.latest_attempt(first_id(view))
         if view is None or view.job != job:
             self._forget(job)
             return []

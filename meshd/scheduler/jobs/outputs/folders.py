@@ -39,6 +39,8 @@ def folder_fault(folder: str) -> str:
 def _names_job(scheduler: Scheduler, prefix: str, part: str) -> bool:
     job = JobId(parse_id(part).stem)
     stubs = scheduler.archive.stubs
-    publishers = [view.job for view in scheduler.named(job) if view.row.spec.publish == prefix]
+    publishers = [
+        view.job for view in scheduler.catalogue.named(job) if view.row.spec.publish == prefix
+    ]
     publishers += [name for name in stubs.named(job) if stubs.by_name[name].publishes_in(prefix)]
     return any("@" in part or part == parse_id(name).first for name in publishers)

@@ -124,12 +124,12 @@ class LossDetector:
 
     def on_answer(self, source: NodeId, answer: ShardsKept, now: Instant) -> list[Effect]:
         """Record an answer, unless it is to an earlier inquiry or from an unasked node."""
-        view = self._scheduler.latest_attempt(answer.job) if self._inspections else None
+        view = self._scheduler.catalogue.latest_attempt(answer.job) if self._inspections else None
         for inquiry in (self._roll_calls.get(answer.job), view and self._inspections.get(view.job)):
             if inquiry and inquiry.since == answer.nonce and source in inquiry.asked:
                 inquiry.kept[source] = int.from_bytes(answer.shards, "little")
                 inquiry.in_charge[source] = answer.is_in_charge
-                if job := self._scheduler.coordinator.store.running.get(answer.job):
+                if job := self._scheduler.catalogue.running.get(answer.job):
                     job.place_by(now)
         return []
 
@@ -218,7 +218,7 @@ class LossDetector:
         """
         call = self._roll_calls.get(job.name)
         if call is None or call.lost_sinks != len(job.row.sinks) or call.missed - lost:
-            running = self._scheduler.coordinator.store.running
+            running = self._scheduler.catalogue.running
             self._roll_calls = {name: c for name, c in self._roll_calls.items() if name in running}
             call = self._roll_calls[job.name] = _Inquiry(steady, lost_sinks=len(job.row.sinks))
         return call
@@ -252,7 +252,7 @@ class LossDetector:
 
     def inspect(self, job: JobId, now: Instant) -> list[Effect]:
         """Ask for what an ended attempt's sink and holders keep. Requests wait for a contact."""
-        view = self._scheduler.find(job)
+        view = self._scheduler.catalogue.find(job)
         if view is None:
             return []
         makers = set(makers_of(view).values()) - {self._me}
@@ -295,7 +295,7 @@ class LossDetector:
         return {
             node: inquiry.in_charge.get(node)
             for node in (view.row.home, *self._scheduler.replicator.members_of(view.job)[:1])
-            if node and node != self._me and self._scheduler.has_say(node, view.job)
+            if node and node != self._me and self._scheduler.catalogue.has_say(node, view.job)
         }
 
     def has_lost_job(self, node: NodeId, view: JobView) -> bool:

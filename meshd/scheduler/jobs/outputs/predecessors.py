@@ -249,7 +249,7 @@ class Predecessors:
         if attempt in self._store.stubs.by_name:  # Another node has accepted the follower.
             self._review_at(wait.job, now + POLL_BACKOFF.first_ns)
             return self._scheduler.archive.load([attempt])
-        view = self._scheduler.find(attempt)
+        view = self._scheduler.catalogue.find(attempt)
         if view and view.row.deadline == wait.following.ends_at:
             if view.row.status in _END_CODES:
                 return self._on_ended(wait, view)
@@ -400,10 +400,10 @@ class Predecessors:
 
 def waiting_followers(scheduler: Scheduler, job: JobId) -> Iterator[JobView]:
     """Yield the jobs that this node leads or guards, and that wait for the outputs of a job."""
-    led = scheduler.coordinator.store.followers
+    led = scheduler.catalogue.followers
     names = [n for n, each in led.items() if (of := each.row.spec.outputs_of) and of.job == job]
     names += [n for n, each in scheduler.replicator.live.items() if each.predecessor == job]
-    for view in filter(None, map(scheduler.find, names)):
+    for view in filter(None, map(scheduler.catalogue.find, names)):
         if view.row.awaits_outputs and view.row.status is JobStatus.RUNNING:
             yield view
 

@@ -589,7 +589,7 @@ class Publications(DeadlineReporter):
         A coordinator marks a shard as delivered only after the commit, unlike a replica.
         """
         outputs = question.outputs
-        job = self._scheduler.coordinator.store.jobs.get(outputs.job)
+        job = self._scheduler.catalogue.led.get(outputs.job)
         if job and not job.row.is_restored:
             record = job.row
             numbers = job.copies[outputs.shard] if outputs.shard < len(job.copies) else []
