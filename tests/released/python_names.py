@@ -78,6 +78,13 @@ PLUMBING = (
 )
 """The members of those objects that only our own code uses."""
 
+NEW_MEMBERS: dict[str, tuple[str, ...]] = {}
+"""The members that the next release adds to a class or module that an example merely imports.
+
+Such an owner is internal, so it offers only these and the members that are frozen already. A row
+looks like `"sim.world:World": ("run_for",)`, and may go once a release has frozen it.
+"""
+
 INSIDE = {
     "world": (
         *("harm.table", "injector.table", "medium.bytes_carried", "options.parameters"),
@@ -120,7 +127,6 @@ def python_names(root: Path) -> list[str]:
     sources += [block for text in texts for block in _FENCED.findall(text)]
     plugin = (root / "sim/pytest_plugin.py").read_text("utf-8")
     shown = "\n".join([*sources, *re.findall(r'""".*?"""', plugin, re.DOTALL)])
-    used = {*re.findall(r"\.(\w+)", shown), *re.findall(r"\b([A-Z_]+)=", shown)}
     called = set(re.findall(r"(\w+)\(", shown))
 
     fixtures = re.findall(r"@pytest.fixture\ndef ([a-z]\w*)", plugin)
@@ -128,14 +134,17 @@ def python_names(root: Path) -> list[str]:
     for owner in _exported():
         lines += _describe(owner, None, is_called=True)
     for owner in HANDED:
-        lines += _describe(owner, used if owner == "sim_clock" else None, is_called=False)
+        listed = _listed_members(owner) if owner == "sim_clock" else None
+        lines += _describe(owner, listed, is_called=False)
     for owner in {*_imported(sources), *_named(texts)}:
         is_handed = any(find(owner) is find(each) for each in HANDED)
         is_called = owner.partition(":")[2] in called
-        lines += [owner] if is_handed else _describe(owner, used, is_called=is_called)
+        listed = _listed_members(owner)
+        lines += [owner] if is_handed else _describe(owner, listed, is_called=is_called)
     return sorted({PREFIX + line for line in lines})
 
 
+@cache
 def frozen_names() -> dict[str, list[str]]:
     """Return the frozen lines of each release, the oldest release first."""
     paths = Path(__file__).parent.glob("*/surface.txt")
@@ -231,8 +240,15 @@ def _named(texts: list[str]) -> Iterator[str]:
             yield ":".join(dotted.rsplit(".", 1))
 
 
-def _describe(owner: str, used: set[str] | None, *, is_called: bool) -> Iterator[str]:
-    """Yield the lines of an owner and of its members in `used`, or of all if that is None.
+def _listed_members(owner: str) -> set[str]:
+    """Return the members of an owner that the latest release froze, and its `NEW_MEMBERS`."""
+    *_, latest = frozen_names().values()
+    frozen = (parse_line(line)[1] for line in latest if line.startswith(f"{PREFIX}{owner}."))
+    return {*frozen, *NEW_MEMBERS.get(owner, ())}
+
+
+def _describe(owner: str, listed: set[str] | None, *, is_called: bool) -> Iterator[str]:
+    """Yield the lines of an owner and of its members in `listed`, or of all if that is None.
 
     A class that is called also offers its constructor and its fields.
     """
@@ -243,7 +259,7 @@ def _describe(owner: str, used: set[str] | None, *, is_called: bool) -> Iterator
         return
     for member in _members(found):
         name = f"{owner}.{member}"
-        if name not in PLUMBING and (used is None or member in used or member in fields):
+        if name not in PLUMBING and (listed is None or member in listed or member in fields):
             yield _line(name, _arguments(found, member))
 
 

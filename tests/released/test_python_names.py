@@ -15,7 +15,16 @@ from protocols.types import SECOND
 from sim import released_names
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job
-from tests.released.python_names import INSIDE, accepts, fault_of, frozen_names, parse_line
+from tests.released.mixed_mesh import ROOT
+from tests.released.python_names import (
+    INSIDE,
+    NEW_MEMBERS,
+    accepts,
+    fault_of,
+    frozen_names,
+    parse_line,
+    python_names,
+)
 from tests.released.surface import surface
 
 FROZEN = frozen_names()
@@ -54,6 +63,17 @@ def test_the_next_release_freezes_what_is_shown_and_handed_over() -> None:
         "python sim_clock.call_at",
     }
     assert [line for line in lines if fault_of(line)] == []
+
+
+@pytest.mark.long
+def test_an_imported_class_gains_only_the_members_in_the_table(monkeypatch) -> None:
+    """Many examples have `.status` and `.result`, but none of them means a world's."""
+    for member in ("status", "result"):
+        monkeypatch.setattr(World, member, None, raising=False)
+    monkeypatch.setitem(NEW_MEMBERS, "sim.world:World", ("result",))
+    lines = python_names.__wrapped__(ROOT)
+    assert "python sim.world:World.result" in lines
+    assert "python sim.world:World.status" not in lines
 
 
 @pytest.mark.parametrize(
