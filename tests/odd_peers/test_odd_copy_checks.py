@@ -13,7 +13,7 @@ from protocols.types import SECOND
 from sim.world import WorldOptions
 from tests.odd_peers.alterations import plain
 from tests.odd_peers.scene import PORTS, Sample, alterations_in, deliver
-from tests.sim.copy_worlds import counts, publishing
+from tests.scheduler.outputs.copy_worlds import counts, publishing
 
 pytestmark = pytest.mark.long
 

@@ -15,9 +15,9 @@ from protocols.guard import Row
 from protocols.recovery import FindJobs, ReadRecord
 from protocols.types import SECOND
 from sim.world import WorldOptions
-from tests.node.restored_worlds import restore, tell
 from tests.odd_peers.alterations import plain
 from tests.odd_peers.scene import alterations_in
+from tests.scheduler.recovery.restored_worlds import restore, tell
 from tests.sim.sample_worlds import cabled, submit
 
 pytestmark = pytest.mark.long

@@ -27,7 +27,7 @@ from tests.odd_peers.scene import (
     variants_of,
 )
 from tests.scheduler.jobs.guarded_jobs import full_mesh
-from tests.scheduler.jobs.service_groups import groups, serve
+from tests.scheduler.services.service_groups import groups, serve
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 

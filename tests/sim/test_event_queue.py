@@ -7,12 +7,11 @@ from collections.abc import Callable
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from sample_worlds import iridium
 
 from protocols.types import SECOND
 from sim.engine.event_queue import BUCKET_BITS, CalendarQueue, EventQueue
 from tests.sim.heap_queue import HeapQueue
-from tests.sim.sample_worlds import busy
+from tests.sim.sample_worlds import busy, iridium
 
 WIDTH = 1 << BUCKET_BITS
 """The width of a calendar bucket, in nanoseconds."""

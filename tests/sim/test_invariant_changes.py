@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from sample_worlds import cabled, submit
 
 from meshd.network.letters import mailbox
 from meshd.scheduler.jobs.states import JobStatus
@@ -28,6 +27,7 @@ from sim.invariants.checker import AUDIT_EVERY, Violation
 from sim.scenario.topology import build_topology
 from sim.world import World
 from tests.sim.modes.drawn_traffic import scenario_with
+from tests.sim.sample_worlds import cabled, submit
 
 
 class CountingTable(dict[int, None]):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from sample_worlds import IDLE, LIGHT, START, cabled, submit
 
 from meshd.core import (
     FrameReceived,
@@ -31,6 +30,7 @@ from sim.invariants.packets import packets_so_far
 from sim.outcomes.outcome import PacketOutcome
 from sim.scenario.actions import Pause, Resume, Slow
 from sim.world import World
+from tests.sim.sample_worlds import IDLE, LIGHT, START, cabled, submit
 
 LINK = LinkId(1)
 """The id of the link that the `checkers` fixture brings up."""

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from sample_worlds import LIGHT, START
-
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.transfer_budget import DEFAULT_BUDGET
 from protocols.types import SECOND, LinkId
 from sim.engine.medium import CABLE_RATE_BPS, Link, Medium, Transmission
+from tests.sim.sample_worlds import LIGHT, START
 
 
 def cable(loss: float = 0.0, seed: int = 1) -> tuple[Medium, Link]:

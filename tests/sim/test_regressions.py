@@ -7,7 +7,6 @@ from itertools import pairwise
 
 import msgspec
 import pytest
-from sample_worlds import START, cabled, planned, submit
 
 from meshd.core import BlobWanted, JobCancelled, ShardFinished
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
@@ -20,6 +19,7 @@ from sim.scenario.actions import ClearDisk, FillDisk, Serve, Submit, Swallow
 from sim.scenario.workload import modelled_job, modelled_service_turn
 from sim.world import World, WorldOptions, submit_job
 from tests.sim.operator_steps import start_service
+from tests.sim.sample_worlds import START, cabled, planned, submit
 from tests.stored_scenarios import violation_in
 
 

@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from sample_worlds import CITIES, LIGHT, START, cabled, iridium, planned, submit
 
 from meshd.core import LinkUp
 from meshd.scheduler.jobs.states import JobStatus, Phase
@@ -16,7 +15,7 @@ from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.engine.random_streams import random_stream
 from sim.scenario.workload import busiest_holder
 from sim.world import WorldOptions
-from tests.sim.sample_worlds import busy
+from tests.sim.sample_worlds import CITIES, LIGHT, START, busy, cabled, iridium, planned, submit
 
 HERE = Path(__file__).parent
 """The folder of this test module."""

@@ -30,7 +30,7 @@ from protocols.errors import MeshError
 from protocols.files import PublishedFile
 from tests.host.backup.listed_files import LISTED_FILES
 from tests.host.backup.used_home import UsedHome, ignore, refused, tree
-from tests.sim import standing_worlds
+from tests.scheduler.standing import standing_worlds
 
 
 def kept_contents(home: Path) -> set[bytes]:

@@ -10,7 +10,7 @@ from meshd.network.blobs.pins import CACHED_SERVICES_MAX, STATES_CACHED_MAX, Pin
 from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND
 from tests.scheduler.jobs.guarded_jobs import full_mesh
-from tests.scheduler.jobs.service_groups import serve
+from tests.scheduler.services.service_groups import serve
 
 
 def evicted_by(pins, service, cid):

@@ -29,7 +29,7 @@ from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Revoke
 from sim.world import World, WorldOptions
 from tests.node.health.reported_problems import find, shown
-from tests.sim import standing_orders, standing_worlds
+from tests.scheduler.standing import standing_orders, standing_worlds
 from tests.sim.sample_worlds import IDLE, LIGHT, WORKER
 
 START = 20_000 * DAY

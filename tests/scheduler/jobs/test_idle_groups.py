@@ -15,7 +15,7 @@ from protocols.jobspec import PlacementSpec
 from protocols.types import MINUTE, SECOND
 from tests.scheduler.jobs.contact_worlds import ALWAYS, mesh
 from tests.scheduler.jobs.guarded_jobs import full_mesh, guardians_at, spec_of, submit
-from tests.sim import zone_worlds
+from tests.scheduler.zones import zone_worlds
 
 NOWHERE = PlacementSpec(nodes=("absent",))
 

@@ -21,6 +21,7 @@ from protocols.job import Requester
 from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND
 from sim.invariants.invariant import Violation
+from tests.network.files.file_worlds import own, publish
 from tests.scheduler.jobs.guarded_jobs import (
     answers,
     full_mesh,
@@ -29,7 +30,6 @@ from tests.scheduler.jobs.guarded_jobs import (
     status_at,
     submit,
 )
-from tests.sim.file_worlds import own, publish
 
 pytestmark = pytest.mark.long
 

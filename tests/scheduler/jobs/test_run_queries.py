@@ -24,7 +24,7 @@ from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 from tests.scheduler.jobs import passing_fleets
 from tests.scheduler.jobs.run_inspection import inspect
-from tests.sim.zone_worlds import ONE_RING, mesh
+from tests.scheduler.zones.zone_worlds import ONE_RING, mesh
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND
 from sim.engine.modelled_shards import HostWorkers
 from sim.world import World
-from tests.sim import zone_worlds
+from tests.scheduler.zones import zone_worlds
 
 HELD = ShardSpec("cid", held_by="node")
 

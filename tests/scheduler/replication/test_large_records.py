@@ -7,7 +7,7 @@ import pytest
 from meshd.scheduler.replication import state
 from protocols.types import SECOND
 from tests.scheduler.jobs.guarded_jobs import full_mesh
-from tests.scheduler.jobs.service_groups import groups, leader, pause_s, serve
+from tests.scheduler.services.service_groups import groups, leader, pause_s, serve
 
 
 @pytest.mark.long

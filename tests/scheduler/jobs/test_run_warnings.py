@@ -1,0 +1,63 @@
+"""A warning from a job's run reaches the user, whichever node has coordinated that run."""
+
+import pytest
+from msgspec.structs import replace
+
+from meshd.scheduler.jobs.coordinator import splitter, unpassed_files
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.states import FILES_UNPASSED
+from protocols.cid import cid_of
+from protocols.jobspec import JobSpec, ShardSpec, StageSpec
+from protocols.types import SECOND
+from sim.engine.modelled_shards import task_command
+from tests.scheduler.zones.zone_worlds import ONE_RING, hosts_of, mesh, run_until, status
+from tests.sim.sample_worlds import cabled
+
+SHARDS = (
+    ShardSpec(command=task_command(10, 0)),
+    ShardSpec(command=task_command(10, 1), stage=1, takes=(0,)),
+    ShardSpec(command=task_command(10, 2), stage=2, takes=(1,)),
+)
+MODULE = b"module"
+STAGES = tuple(
+    StageSpec(name, "wasm", model=cid_of(MODULE), estimate_s=5.0) for name in ("second", "third")
+)
+PIPELINE = JobSpec("job", "wasm", SHARDS, model=cid_of(MODULE), stages=STAGES)
+
+
+@pytest.fixture(autouse=True)
+def nodes_run_wasm(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("sample_worlds", "zone_worlds"):
+        monkeypatch.setattr(f"tests.sim.{module}.WORKER", WorkPolicy(1, kinds=("wasm",)))
+
+
+@pytest.fixture(autouse=True)
+def first_run_of_shard_1_lacks_its_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    once = iter([True])
+    monkeypatch.setattr(
+        unpassed_files, "has_unconfirmed_files", lambda _, shard: shard == 1 and next(once, False)
+    )
+
+
+def test_a_warning_survives_a_takeover_before_the_first_result() -> None:
+    world = cabled("ab", "ac", "bc")
+    world.run_for(5 * SECOND)
+    world.store("a", MODULE)
+    job = world.submit("a", replace(PIPELINE, sink=world.host("b").id))
+    run_until(world, lambda: world.job(job) and world.job(job).row.run_warnings)
+    world.run_for(SECOND)
+    assert status(world, job) == "running"
+    world.destroy("a")
+    run_until(world, lambda: status(world, job) == "completed")
+    assert "shard 1 ran without" in world.job(job).row.run_warnings[FILES_UNPASSED]
+
+
+@pytest.mark.long
+def test_the_warning_of_a_child_job_reaches_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(splitter, "_is_stranded", lambda _: True)
+    world, names = mesh(ONE_RING)
+    world.store(names[0], MODULE)
+    job = world.submit(names[0], PIPELINE)
+    run_until(world, lambda: hosts_of(world))
+    run_until(world, lambda: status(world, job) == "completed")
+    assert "shard 1 ran without" in world.job(job).row.run_warnings[FILES_UNPASSED]

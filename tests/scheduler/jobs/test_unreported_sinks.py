@@ -1,0 +1,53 @@
+"""A job replaces a lost sink that no neighbour reports, but waits for one that has a pass ahead."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.core import TrustRevoked
+from protocols.types import SECOND
+from tests.sim.sample_worlds import planned
+from tests.stored_scenarios import violation_in
+
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize(
+    "scenario", ["sink-behind-a-revoked-neighbour", "sink-behind-a-destroyed-neighbour"]
+)
+def test_a_sink_whose_only_neighbour_is_lost_is_replaced(scenario: str) -> None:
+    assert violation_in(scenario) == ""
+
+
+def test_a_restart_does_not_forget_that_a_neighbour_was_revoked() -> None:
+    assert violation_in("sink-behind-a-neighbour-revoked-before-a-restart") == ""
+
+
+@pytest.mark.parametrize(
+    ("contacts", "is_stranded"),
+    [
+        ([(1, 2, 0, 1_000)], True),
+        ([(1, 2, 0, 1_000), (0, 2, 800, 900)], False),
+        ([(1, 2, 0, 5), (1, 2, 800, 900)], False),
+    ],
+    ids=["no other contact", "a pass ahead", "between passes"],
+)
+def test_only_a_node_without_passes_is_stranded_by_a_revocation(contacts, is_stranded) -> None:
+    world = planned((0, 1, 0, 1_000), *contacts)
+    world.run_for(10 * SECOND)
+    router = world.node("n0").router
+    router.handle(TrustRevoked(world.host("n1").id, "revoked"), world.now)
+    assert router.is_stranded(world.host("n2").id, world.now) == is_stranded
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        "lost-sink-of-a-starved-job",
+        "revoked-sink-of-a-starved-job",
+        "sink-that-its-neighbours-forgot",
+        "sink-whose-planned-link-never-came-up",
+    ],
+)
+def test_a_lost_sink_is_replaced_without_a_verdict(scenario: str) -> None:
+    assert violation_in(scenario) == ""
