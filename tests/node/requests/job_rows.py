@@ -168,7 +168,7 @@ async def same_job_of_another_user(mesh):
 
 @row("job-exists", "other nodes have taken it over")
 async def id_of_a_job_that_has_moved(mesh):
-    mesh.patch(mesh.node("a").scheduler, "has_departed", lambda job: True)
+    mesh.patch(mesh.node("a").scheduler.catalogue, "has_departed", lambda job: True)
     return await submit(mesh)
 
 
@@ -380,7 +380,7 @@ async def cancellation_by_an_ambiguous_id(mesh):
     done(await submit(mesh, "x1"))
     done(await submit(mesh, "x2"))
     both = scheduler.catalogue.named("x1") + scheduler.catalogue.named("x2")
-    mesh.patch(scheduler, "named", lambda job: both)
+    mesh.patch(scheduler.catalogue, "named", lambda job: both)
     return await cancel(mesh)
 
 

@@ -27,8 +27,8 @@ PIPELINE = JobSpec("job", "wasm", SHARDS, model=cid_of(MODULE), stages=STAGES)
 
 @pytest.fixture(autouse=True)
 def nodes_run_wasm(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("sample_worlds", "zone_worlds"):
-        monkeypatch.setattr(f"tests.sim.{module}.WORKER", WorkPolicy(1, kinds=("wasm",)))
+    for module in ("sim.sample_worlds", "scheduler.zones.zone_worlds"):
+        monkeypatch.setattr(f"tests.{module}.WORKER", WorkPolicy(1, kinds=("wasm",)))
 
 
 @pytest.fixture(autouse=True)
