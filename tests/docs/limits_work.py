@@ -162,19 +162,19 @@ JOBS = (
     ),
     Limit(
         "running services on one daemon",
-        "meshd.scheduler.jobs:SERVICES_MAX",
+        "meshd.scheduler.services:SERVICES_MAX",
         "",
         "services-full",
     ),
     Limit(
         "services that a daemon remembers, running or not",
-        "meshd.scheduler.jobs:SERVICES_KEPT_MAX",
+        "meshd.scheduler.services:SERVICES_KEPT_MAX",
     ),
-    Limit("turns in the log of a service", "meshd.scheduler.jobs:LOGGED_TURNS_MAX"),
-    Limit("requests in one turn of a service", "meshd.scheduler.jobs:TAKEN_MAX"),
+    Limit("turns in the log of a service", "meshd.scheduler.services:LOGGED_TURNS_MAX"),
+    Limit("requests in one turn of a service", "meshd.scheduler.services:TAKEN_MAX"),
     Limit(
         "states and new programs of services that a node keeps for transfers in progress",
-        "meshd.scheduler.jobs:BLOB_LEASES_MAX",
+        "meshd.scheduler.services:BLOB_LEASES_MAX",
     ),
     Limit("services that one node reports as ended by a revocation", "protocols:STARTED_MAX"),
     Limit(
@@ -184,11 +184,11 @@ JOBS = (
     ),
     Limit(
         "request ids that a service with guardians remembers, at least",
-        "meshd.scheduler.jobs:SEALED_IDS_MIN",
+        "meshd.scheduler.services:SEALED_IDS_MIN",
     ),
     Limit(
         "recent requests with an id, and as many without one, whose answers it remembers",
-        "meshd.scheduler.jobs:REQUEST_IDS_MAX",
+        "meshd.scheduler.services:REQUEST_IDS_MAX",
     ),
     Limit(
         "characters in the id of a request to a service",

@@ -85,6 +85,7 @@ from meshd.scheduler.jobs.sink.result_retention import ResultRetention
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.timing import earliest
+from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
 from meshd.scheduler.placement.messenger import JOB_PORT, JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
@@ -223,7 +224,6 @@ class Scheduler:
             zones=zones,
             placement=placement,
         )
-        self.broker = self.coordinator.broker
         self.runner = self._new_runner(context, policy)
         self._add_records(context, blobs, retention)
         self.stealing = WorkStealing(me, self.loads, self.runner, context.pace, context.outages)
@@ -315,6 +315,11 @@ class Scheduler:
         self._handlers[kind] = handler
 
     # --- queries --------------------------------------------------------------------------------
+
+    @property
+    def broker(self) -> ResourceBroker:
+        """The part that places shards, which also predicts run times and placements."""
+        return self.coordinator.broker
 
     def view(self) -> SchedulerView:
         coordinator = self.coordinator
