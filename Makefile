@@ -8,6 +8,8 @@ SEED ?= 1
 SEEDS ?=
 MINUTES ?= 60
 ARGS ?=
+BASE ?=
+SUBJECTS ?=
 PREFIX ?= ~/.local
 PYTHON ?=
 VENV ?= .venv
@@ -22,7 +24,7 @@ JS := tests/interop/node_modules/.package-lock.json
 MERMAID := build/mermaid/mermaid.min.js
 MERMAID_VERSION := 11.17.2
 
-.PHONY: help setup install uninstall run test test-long test-extended test-macos check check-style check-types bench sim lock clean swarm lasting mutants soak long interop docs page pictures
+.PHONY: help setup install uninstall run test test-long test-changed test-extended test-macos check check-style check-types bench sim lock clean swarm lasting mutants soak long interop docs page pictures
 
 help: ## List the targets
 	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -50,10 +52,14 @@ run: $(RUNNABLE) ## Run the demo: a constellation of daemons and a job that lose
 	$(BIN)/meshd demo $(ARGS)
 
 test: setup ## Run the quick tests (ARGS='-k custody' selects some)
-	$(PYTEST) -m 'not long' --ignore tests/tidy --durations 5 $(ARGS) # make check runs those
+	$(PYTEST) -m 'not long' --ignore tests/tidy --durations 5 $(or $(ARGS),--cpu-times=quick) # make check runs those
 
 test-long: setup ## Run the long tests: real time, stored scenarios, the manual's commands
-	$(PYTEST) -m 'long and not extended' $(ARGS)
+	$(PYTEST) -m 'long and not extended' $(or $(ARGS),--cpu-times=long)
+
+test-changed: setup ## Run the quick and long tests of what you changed (BASE=HEAD~1, or SUBJECTS=routing)
+	files=$$($(BIN)/python -m tests.subjects --base '$(BASE)' --subjects $(SUBJECTS)) && \
+	  $(PYTEST) -m 'not extended' $$files $(ARGS)
 
 test-extended: setup ## Run the tests that CI leaves out: the slowest, and those for another environment
 	$(PYTEST) -m 'extended and not alone' $(ARGS) || [ $$? = 5 ]

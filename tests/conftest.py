@@ -17,7 +17,7 @@ from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
 from meshd.scheduler.placement import auction
 from tests import outside_data
 
-pytest_plugins = ["sim.pytest_plugin"]
+pytest_plugins = ["sim.pytest_plugin", "tests.cpu_times.plugin"]
 
 # pytest explains a failed assertion in a shared helper only if the helper's package is registered.
 pytest.register_assert_rewrite(
