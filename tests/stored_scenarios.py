@@ -3,9 +3,9 @@
 A file is an ordinary scenario, which `meshsim run FILE --seed N` runs. Its opening comments give
 the seed, which decides the nodes' keys and random choices, and the planted bugs that it catches.
 
-- `tests/mutants/scenarios` holds a scenario that catches each planted bug, which CI runs instead of
-  the search. To add one, run `python -m tests.mutants NAME --store`, with `--shrink` for a smaller
-  one.
+- `tests/mutants/scenarios` holds a scenario that catches each planted bug. CI runs a few of them,
+  and `make long` all. To add one, run `python -m tests.mutants NAME --store`, with `--shrink` for a
+  smaller one.
 - `tests/sim/regressions` holds the scenarios that found real bugs. To add one, shrink the failing
   seed with `meshsim shrink` before you fix the bug, and add the line `# Seed: N`. Then name it in
   `tests/sim/test_campaign_findings.py`. CI runs all of them, which `tests/tidy` checks.

@@ -6,6 +6,7 @@ that need a fresh interpreter or send signals run `python -m meshd.cli` instead.
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import gc
 import json
@@ -23,7 +24,7 @@ from importlib import import_module
 from pathlib import Path
 from select import select
 from tempfile import mkdtemp
-from typing import IO, Any
+from typing import Any
 
 NETWORK = "NETNS"
 """Environment variable that names the network namespace in which a command is to run."""
@@ -40,7 +41,7 @@ def run(
     Raises:
         TimeoutError: If the command does not finish within `within_s` seconds.
     """
-    socket_path, _ = _server()
+    socket_path = _server()
     folder = Path(mkdtemp(dir=socket_path.parent))
     request = {
         "arguments": list(arguments),
@@ -61,8 +62,8 @@ def run(
 
 
 @cache
-def _server() -> tuple[Path, IO[bytes]]:
-    """Start the fork server, and return its socket path and a pipe that stops it when closed.
+def _server() -> Path:
+    """Start the fork server, and return its socket path. It stops when its input is closed.
 
     The server detaches from this process, because some tests count their child processes.
     """
@@ -73,9 +74,11 @@ def _server() -> tuple[Path, IO[bytes]]:
         stdout=subprocess.PIPE,
     )
     assert process.stdin is not None and process.stdout is not None
-    assert process.stdout.readline() == b"ready\n"
+    atexit.register(process.stdin.close)
+    with process.stdout:
+        assert process.stdout.readline() == b"ready\n"
     assert process.wait() == 0
-    return socket_path, process.stdin
+    return socket_path
 
 
 # --- in the process that forks ----------------------------------------------------------------

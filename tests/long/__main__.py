@@ -32,7 +32,7 @@ PRODUCT = ("meshd", "protocols", "sim", "pyproject.toml", "requirements.lock")
 """The files and folders in which a change makes every step run again."""
 
 SWARM_SEEDS = range(40, 140)
-"""The seeds of the random scenarios. CI runs those below 40."""
+"""The seeds of the random scenarios. `tests/sim/test_fuzz.py` runs those below 40."""
 
 CLUSTER_SEEDS = range(CLUSTER_FIRST_SEED, CLUSTER_FIRST_SEED + 100)
 """The seeds in which users compete for unequal nodes."""

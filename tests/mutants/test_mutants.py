@@ -15,6 +15,18 @@ from sim.scenario.schema import Cable, Scenario
 from tests.mutants.hunt import MUTANTS, SCENARIOS, Catch, hunt_stored, store
 from tests.stored_scenarios import StoredScenario
 
+IN_CI = (
+    "blank-guardian-votes",
+    "blob-released-too-early",
+    "cancellation-not-persisted",
+    "contact-end-late",
+    "dial-once",
+    "letters-not-restored",
+    "state-lost-with-its-turn",
+    "stop-lost-in-partition",
+)
+"""The planted bugs that CI tries. They have small scenarios, and are in different parts."""
+
 
 def all_stored(folder=SCENARIOS):
     return {path.stem: StoredScenario.from_file(path) for path in sorted(folder.glob("*.toml"))}
@@ -24,6 +36,14 @@ def all_stored(folder=SCENARIOS):
 def test_every_planted_bug_has_one_stored_scenario():
     caught = [name for stored in all_stored().values() for name in stored.catches]
     assert sorted(caught) == sorted(MUTANTS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", IN_CI)
+def test_a_stored_scenario_fails_only_with_its_planted_bug(name):
+    scenario = hunt_stored(name).by
+    assert scenario is not None
+    assert scenario.run().details == ""
 
 
 @pytest.mark.long

@@ -28,6 +28,14 @@ from sim.scenario.schema import Scenario, Truth
 from tests.mutants.hunt import MUTANTS
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_every_promise_holds_with_a_few_fixed_seeds(seed):
+    result = run_seed(seed)
+    assert result.details == ""
+    assert result.checks > 1_000
+
+
 @pytest.mark.extended
 @pytest.mark.long
 def test_every_promise_holds_in_drawn_meshes():

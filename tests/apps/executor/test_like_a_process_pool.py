@@ -53,7 +53,6 @@ def printed(source: str, folder: Path, home: Path | None) -> list[str]:
     return (folder / "output").read_text().splitlines()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", [*range(SEEDS), *MORE_SEEDS])
 def test_script_prints_the_same_as_under_a_process_pool(
     seed: int, home: Path, tmp_path: Path
