@@ -9,6 +9,7 @@ import msgspec
 from protocols.forward import CONGESTED
 from protocols.types import SECOND, Duration, Instant
 from sim.history.entries import Entry
+from sim.outcomes.program_log import ProgramRecord
 
 LATENESS_COUNTER = "late_ms_worst"
 """Name of the real driver's counter for its worst lag behind real time, in milliseconds."""
@@ -415,6 +416,8 @@ class Outcome(msgspec.Struct, frozen=True):
     """The jobs of clients, which `jobs` leaves out. None if the run did not record them."""
     client_letters: tuple[LetterOutcome, ...] | None = None
     """The letters of clients, which `letters` leaves out. None if the run did not record them."""
+    program_log: tuple[ProgramRecord, ...] = ()
+    """The log records of spawned programs, in the order of true time."""
 
     @property
     def all_jobs(self) -> tuple[JobOutcome, ...]:
