@@ -10,9 +10,16 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from http.client import HTTPConnection
+from pathlib import Path
 from typing import TypeVar
 
 from protocols.errors import MeshError
+
+FOLDER_VARIABLE = "MESHD_FOLDER"
+"""Environment variable that names the folder in which a program keeps its own files."""
+
+PROGRAM_DATA = "program-data"
+"""Name of the folder, inside a daemon's home, that programs get without `FOLDER_VARIABLE`."""
 
 T = TypeVar("T")
 
@@ -44,6 +51,31 @@ class ClientMachine:
     def random_id(self) -> str:
         """Return a new id of 16 hexadecimal digits."""
         return os.urandom(8).hex()
+
+    def folder(self, home: Path | None) -> Path:
+        """Return the folder for a program's own files, and create it if it is missing.
+
+        Args:
+            home: The home of the client's daemon, or None if the client uses a shared API.
+
+        Raises:
+            MeshError: "no-folder" if there is no home, or the folder cannot be created.
+        """
+        remedy = f"set {FOLDER_VARIABLE} to a folder that this program may write"
+        if chosen := os.environ.get(FOLDER_VARIABLE):
+            folder = Path(chosen).expanduser().absolute()
+        elif home is None:
+            message = "a client of a shared API has no folder on its daemon's disk"
+            raise MeshError("no-folder", f"{message}; {remedy}")
+        else:
+            folder = home / PROGRAM_DATA
+        try:
+            # A missing home is not created, because its name may be misspelt.
+            folder.mkdir(mode=0o700, parents=bool(chosen), exist_ok=True)
+        except OSError as error:
+            message = f"cannot create {folder}: {error.strerror}"
+            raise MeshError("no-folder", f"{message}; check that path, or {remedy}") from None
+        return folder
 
     def connection(self, answer_s: float | None) -> HTTPConnection | None:
         """Return an unopened connection to the machine's own node, or None to use a socket."""
