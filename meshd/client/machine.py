@@ -13,13 +13,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import TypeVar
 
+from meshd.host.adapters.home_folder import PROGRAM_DATA
 from protocols.errors import MeshError
 
 FOLDER_VARIABLE = "MESHD_FOLDER"
 """Environment variable that names the folder in which a program keeps its own files."""
-
-PROGRAM_DATA = "program-data"
-"""Name of the folder, inside a daemon's home, that programs get without `FOLDER_VARIABLE`."""
 
 T = TypeVar("T")
 

@@ -28,7 +28,7 @@ from meshd.daemon.standing_transfers import links_of, transfer_along
 from meshd.host.adapters.sky_files import check_memory
 from meshd.orbits.contacts import Contact, ContactPlan, build_plan
 from meshd.orbits.contacts.interruptions import Interruption
-from meshd.orbits.geometry import PlanGeometry
+from meshd.orbits.geometry import Geometry, PlanGeometry
 from meshd.orbits.lattice import Avoid, Lattice
 from meshd.orbits.lattice.search import NOTHING
 from meshd.orbits.sky import Sky
@@ -135,6 +135,10 @@ class Predictions(ABC):
     @abstractmethod
     def _valid_until(self, route: Prediction) -> Instant | None:
         """Return when the first planned link of a route ends, or None if none is known to."""
+
+    async def geometry_at(self, at: Instant) -> Geometry:
+        """Return a geometry whose positions are valid at an instant, if it has any."""
+        return self._router.geometry
 
     async def fleet(self, sky: Sky) -> Fleet:
         """Return the fleet as load beacons describe it, without the nodes that are suspected."""
@@ -298,7 +302,8 @@ class PlanPredictions(Predictions):
         begin, end = span
         source = self._context.plan_source
         if source is None or end - begin <= WINDOW_SMALL_NS:
-            plan = await self._plan(span)
+            fixed = self._router.plan if source is None else None  # It lists every contact.
+            plan = fixed or await self._plan(span)
             index = plan.index_of(site)
             return [
                 self._contact(plan, index, contact, max(contact.begin, begin), now)
@@ -312,6 +317,12 @@ class PlanPredictions(Predictions):
                 predict_links, source.sky, source.policy, site, span, _check_cancelled, revise
             )
         return [PredictedContact(**link_json(row, site, format_time(now))) for row in rows]
+
+    async def geometry_at(self, at: Instant) -> Geometry:
+        span = at, at + SECOND
+        if self._context.plan_source is None or self._own_plan(span):
+            return self._router.geometry
+        return PlanGeometry(await self._plan(span))
 
     def _contact(
         self, plan: ContactPlan, site: int, contact: Contact, at: Instant, now: Instant

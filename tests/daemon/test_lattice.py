@@ -87,6 +87,8 @@ async def check_queries(london: Client, path: list[str]) -> None:
     assert path[1] in known and "Sydney" not in known
     links = (await call(london.get, "/v1/links", {"for": "1s"}))["links"]
     assert path[1] in [link["peer"] for link in links if link["up"]] and len(links) > 10
+    position = await call(london.get, "/v1/position")
+    assert (round(position["latitude_deg"], 1), round(position["longitude_deg"])) == (51.5, 0)
     ends = {"from": "London", "to": "Sydney"}
     assert (await call(london.get, "/v1/route", ends))["basis"] == "lattice"
     (ping,) = (await call(london.post, "/v1/ping", node="sydney", count=1))["pings"]

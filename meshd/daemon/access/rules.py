@@ -56,6 +56,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/scene/pair",
         "GET /v1/faults",
         "GET /v1/peers",
+        "GET /v1/position",
         "GET /v1/links",
         "GET /v1/passes",
         "GET /v1/route",

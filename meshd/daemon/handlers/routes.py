@@ -1,4 +1,4 @@
-"""API handlers that predict contacts, region coverage, routes and the forwarding table."""
+"""API handlers that predict positions, contacts, coverage, routes and the forwarding table."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from functools import partial
 from itertools import pairwise
 
 import msgspec
+import numpy as np
 import trio
 from msgspec import UNSET
 
@@ -19,12 +20,14 @@ from meshd.daemon.api.schema import (
     RegionAnswer,
     RouteEnds,
     SatellitePass,
+    SitePosition,
     TableAnswer,
     TableEntry,
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.predictions import predictions_of
 from meshd.orbits.sky.places import site_in
+from meshd.orbits.sky.stations import geodetic, to_fixed
 from meshd.orbits.sky.timescale import format_time, parse_time
 from meshd.queries.answer import links_span
 from meshd.queries.query import RouteQuery
@@ -45,6 +48,26 @@ class RoutesApi:
         self._node = context.node
         self._source = context.plan_source
         self.predictions = predictions_of(context)
+
+    async def position(self) -> SitePosition:
+        """Predict where this node is at the time that its own clock shows.
+
+        Raises:
+            NotFound: "no-site" if the node has no site, or its contact plan has no positions.
+        """
+        now = self._clock.now()
+        geometry = await self.predictions.geometry_at(now)
+        site = geometry.site_of(self._site) if self._site else None
+        if site is None or not geometry.has_orbits:
+            message = "this node has no orbit and no city, so it has no position"
+            raise NotFound("no-site", f"{message}; run it at a site of a constellation")
+        instants = np.array([now], np.int64)
+        inertial = geometry.positions_km(np.array([site], np.int64), instants)
+        if not np.isfinite(inertial).all():
+            message = f"the orbit of {self._site} gives no position at {format_time(now)}"
+            raise NotFound("no-site", f"{message}; check the clock, or load newer elements")
+        fixed = to_fixed(inertial[None], instants)[0, 0]
+        return SitePosition(self._site, format_time(now), *geodetic(fixed))
 
     async def contacts(self, request: ContactsRequest) -> PredictedContacts:
         """List the predicted contacts of a node (by default this one) that overlap a time span."""

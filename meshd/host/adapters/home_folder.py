@@ -9,6 +9,9 @@ from pathlib import Path
 HOME_VARIABLE = "MESHD_HOME"
 """Environment variable that selects the daemon's home folder."""
 
+PROGRAM_DATA = "program-data"
+"""Name of the folder, inside a daemon's home, in which users' programs keep their own files."""
+
 
 def home_folder(flag: Path | None = None, environ: Mapping[str, str] | None = None) -> Path:
     """Return the daemon's home: `flag` (--home), else $MESHD_HOME, else meshd's XDG data folder."""

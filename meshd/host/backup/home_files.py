@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
+from meshd.host.adapters.home_folder import PROGRAM_DATA
 from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.adapters.lost_store import RESTORE_MARKER, STORE, USED_MARKER
 
@@ -43,6 +44,9 @@ STATE_FILES = (
 
 REBUILT = (STORE, f"{STORE}-*", BLOBS, USED_MARKER, RESTORED, "api.sock", "api.path")
 """Patterns of the entries that are not copied as files, but that a restore replaces or removes."""
+
+ROLLED_BACK = (*STATE_FILES, *REBUILT, PROGRAM_DATA)
+"""Patterns of all entries that a restore replaces or removes."""
 
 LEFT_ALONE = (
     *("lock", "daemon.log*", "compiled", "environments", "residents", "local-mesh", "lost+found"),

@@ -46,11 +46,10 @@ from meshd.host.backup.home_files import (
     BLOBS,
     KEY,
     LEFT_ALONE,
-    REBUILT,
     REPLACED,
     RESTORED,
+    ROLLED_BACK,
     STAGING,
-    STATE_FILES,
     STREAMS,
     TOMBSTONES,
     matches,
@@ -246,14 +245,14 @@ def _keep_newer(home: Path, staging: Path) -> list[str]:
     if tombstones:
         write_atomically(staging / TOMBSTONES, b"[%b]" % b",".join(dict.fromkeys(tombstones)))
     names = (path.name for path in staging.iterdir() if (home / path.name).exists())
-    return sorted(name for name in names if not matches(name, (*STATE_FILES, *REBUILT)))
+    return sorted(name for name in names if not matches(name, ROLLED_BACK))
 
 
 def _install(staging: Path, home: Path, kept: list[str]) -> Path | None:
     """Move the staged files into the home, and return the folder that has the old ones."""
     new = {path.name for path in staging.iterdir()}.difference(kept)
     names = (path.name for path in home.iterdir())
-    old = [name for name in names if name in new or matches(name, (*STATE_FILES, *REBUILT))]
+    old = [name for name in names if name in new or matches(name, ROLLED_BACK)]
     folders = (home / f"{REPLACED}{number}" for number in itertools.count(1))
     aside = next(folder for folder in folders if not folder.exists())
     if old:

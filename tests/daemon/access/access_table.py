@@ -46,6 +46,7 @@ _REQUESTS = {
         "GET /v1/scene/pair",
         "GET /v1/faults",
         "GET /v1/peers",
+        "GET /v1/position",
         "GET /v1/links",
         "GET /v1/passes",
         "GET /v1/route",

@@ -257,6 +257,18 @@ def test_a_restore_drops_later_logs_and_state_but_keeps_what_has_ended(home: Use
     assert restored.kept == ["mine"] and not (home.path / "models.json").exists()
 
 
+def test_a_restore_rolls_back_the_files_of_programs(home: UsedHome) -> None:
+    state = home.path / "program-data/state"
+    state.parent.mkdir()
+    state.write_text("old")
+    home.back_up()
+    home.close()
+    state.write_text("new")
+    restored = home.restore(home.path)
+    assert state.read_text() == "old"
+    assert (restored.replaced / "program-data/state").read_text() == "new"
+
+
 def test_settings_follow_a_home_to_another_path(home: UsedHome) -> None:
     (home.path / "trust").mkdir()
     (home.path / "trust/a.toml").write_text("mine")

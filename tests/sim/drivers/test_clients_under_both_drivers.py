@@ -52,7 +52,8 @@ class Caller:
 
     async def _call(self, name: str, /, *arguments, first: int | None = None, **options):
         self.called.add(name)
-        result = getattr(self.client, name)(*arguments, **options)
+        member = getattr(self.client, name)
+        result = member(*arguments, **options) if callable(member) else member
         if inspect.isasyncgen(result):
             items = []
             async with aclosing(result):
@@ -159,6 +160,30 @@ async def test_letters_carry_their_bytes(a, name, folder):
     with pytest.raises(MeshError) as refusal:
         await a.send("nobody", b"")
     assert refusal.value.code == "unknown-node"
+
+
+@covers("letter")
+async def test_a_sender_can_ask_what_became_of_a_letter(a, name, folder):
+    letter = await a.send("b", b"", port=name, wait=False, warn=pytest.fail)
+    delivered = await a.letter(letter, wait_s=170)
+    assert delivered["state"] == "delivered"
+    assert await a.letter("not sent?") == delivered | {"letter": "not sent?", "state": "unknown"}
+    with pytest.raises(MeshError, match="no letter's id"):
+        await a.letter("")
+
+
+@covers("folder")
+async def test_a_program_finds_its_files_again(a, name, folder):
+    (await a.folder() / name).write_text("kept")
+    assert (await a.folder() / name).read_text() == "kept"
+
+
+@covers("position", "contacts")
+async def test_a_node_without_a_site_says_so(a, name, folder):
+    for ask in (a.position, a.contacts):
+        with pytest.raises(MeshError, match="no orbit") as refusal:
+            await ask()
+        assert refusal.value.code == "no-site"
 
 
 @covers("submit", "wait", "result", "save_result", "logs", "outputs", "job", "jobs", "remove_job")

@@ -100,6 +100,7 @@ from meshd.daemon.api.schema.routes import (
     RegionAnswer,
     RouteEnds,
     SatellitePass,
+    SitePosition,
     TableAnswer,
     TableEntry,
 )

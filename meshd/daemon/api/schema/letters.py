@@ -53,6 +53,10 @@ class SentLetter(msgspec.Struct):
     """Why the letter cannot travel at present, as a sentence; empty if it is on its way or waits
     for a planned contact.
     """
+    warning: str = ""
+    """A sentence if the letter will expire before its predicted arrival, and otherwise empty. Only
+    the response to the request that sends the letter has it.
+    """
 
 
 class PendingLetter(msgspec.Struct):

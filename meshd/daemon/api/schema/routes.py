@@ -65,6 +65,21 @@ class PredictedContacts(msgspec.Struct):
     """The contacts that overlap the window."""
 
 
+class SitePosition(msgspec.Struct):
+    """The predicted position of a satellite or ground station, on the WGS-84 ellipsoid."""
+
+    site: str
+    """Name of the site."""
+    at: str
+    """Time of the position, on the node's mission clock."""
+    latitude_deg: float
+    """Geodetic latitude, from -90 in the south to 90 in the north."""
+    longitude_deg: float
+    """Longitude, from -180 in the west to 180 in the east."""
+    altitude_km: float
+    """Height above the ellipsoid."""
+
+
 class RouteEnds(Request, frozen=True):
     """The two ends of a route query."""
 
