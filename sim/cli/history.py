@@ -83,6 +83,8 @@ def _history_of(source: Path | None, seed: int) -> History:
     document = read_scenario(source)
     if document.scenario.script:
         message = f"{source} has a script: run it with `meshsim run`, and give the run's folder"
+        if document.scenario.liveness is None:
+            message += ". First add a [liveness] table, without which a run has no history"
         raise InputError("bad-history", message)
     return history_of_run(document.with_scenario(document.scenario).scenario, seed, document.folder)
 

@@ -64,6 +64,7 @@ def _draw(folder: Path, figure: str, out: Path | None) -> Path:
     """Write the report or a figure, and return its path."""
     # matplotlib takes a second to import, so other commands should not pay for it.
     from sim.report.plotting import save_plot
+    from sim.report.program_timeline import program_plots
     from sim.report.run_report import plot_named, report_of, run_plots
     from sim.sweep.report import sweep_plots, sweep_report_of
 
@@ -80,7 +81,8 @@ def _draw(folder: Path, figure: str, out: Path | None) -> Path:
     else:
         run = read_run(folder)
         if figure:
-            return save_plot(plot_named(run_plots(run.outcome, run.chart), figure), out)
+            plots = [*program_plots(run), *run_plots(run.outcome, run.chart)]
+            return save_plot(plot_named(plots, figure), out)
         page = report_of(run)
     path = out or folder / REPORT_FILE
     path.write_text(page, encoding="utf-8")

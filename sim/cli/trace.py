@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import Annotated
 
@@ -15,8 +16,10 @@ from protocols.errors import InputError
 from sim.cli.options import RunCode
 from sim.cli.progress import run_progress
 from sim.experiment import run_experiment
+from sim.outcomes.outcome import UNREPEATABLE, Outcome
 from sim.report.atomic import check_writable
-from sim.report.run_folder import RESULT_FILE, read_outcome, read_run, topology_of
+from sim.report.program_log_file import PROGRAM_LOG_FILE
+from sim.report.run_folder import LOGS_FOLDER, RESULT_FILE, read_outcome, read_run, topology_of
 from sim.report.trace_file import LONG_RUN_NS, TRACE_FILE, TraceFile, format_entry, read_trace
 from sim.scenario.files import ScenarioFile
 from sim.scenario.node_selection import select_nodes
@@ -76,10 +79,16 @@ def _record_trace(folder: Path, run_code: bool) -> None:
     """Repeat a run with whole nodes, and save its trace in the run's folder.
 
     Raises:
-        InputError: "no-trace" if the run contains Python code and `run_code` is false;
-            "folder-unwritable" if the trace cannot be saved.
+        InputError: "no-trace" if the folder cannot repeat the run, or if it contains Python code
+            and `run_code` is false; "folder-unwritable" if the trace cannot be saved.
     """
     run = read_run(folder)
+    if reasons := [each for each in run.record.warnings if each.startswith(UNREPEATABLE)]:
+        reason = reasons[0].partition(";")[0]  # The advice after it is for `meshsim run`.
+        logs = [folder / name for name in (PROGRAM_LOG_FILE, LOGS_FOLDER)]
+        advice = "".join(f"; see {log}" for log in logs if log.exists())
+        advice += f"; `meshsim plot {shlex.quote(str(folder))}` draws its report"
+        raise InputError("no-trace", f"{folder} has no trace, and {reason}{advice}")
     if (run.record.asked.script or run.record.asked.link.sources) and not run_code:
         message = (
             f"{folder} has no trace; pass --run-code to repeat the run, which executes the Python "
@@ -95,8 +104,20 @@ def _record_trace(folder: Path, run_code: bool) -> None:
     document = ScenarioFile(folder / RESULT_FILE, "\n", scenario)
     topology = topology_of(run, run_code)
     file = TraceFile(folder)
-    with run_progress(scenario, topology, mode) as report:
-        run_experiment(document, "heap", run.record.seed, report, topology, keep=file.add)
+    seed = run.record.seed
+    ended_early: list[Outcome] = []
+    try:
+        with run_progress(scenario, topology, mode) as report:
+            run_experiment(
+                document, "heap", seed, report, topology, None, file.add, ended_early.append
+            )
+    except Exception:
+        # A failed run fails again, and the trace up to that failure is what the user wants.
+        if not (run.record.incomplete and ended_early):
+            raise
+        if ended_early[0].finish < run.outcome.finish:
+            raise
+        print_status(f"meshsim: the trace ends with a failure: {ended_early[0].broken[-1]}")
     with undisturbed():
         file.save_to(folder)
     if file.trouble:

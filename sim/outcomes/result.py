@@ -99,6 +99,11 @@ def repeat_warning(result: RunResult) -> str:
     return text and f"{text} Run the program that made it again, with the seed {result.seed}."
 
 
+def has_unsaved_rule(result: RunResult) -> bool:
+    """Return whether a rule of the run was a Python object, which its folder cannot hold."""
+    return " is a Python object;" in repeat_warning(result)
+
+
 def lateness_warning(result: RunResult) -> str:
     """Return a warning if a failed run lagged so far behind real time that it proves nothing.
 

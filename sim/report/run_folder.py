@@ -30,11 +30,12 @@ from meshd.base.intake.functions import is_function_name, split_function_name
 from meshd.base.names import is_mark
 from protocols.errors import InputError
 from sim.outcomes.outcome import Outcome
-from sim.outcomes.result import RunResult, repeat_warning
+from sim.outcomes.result import RunResult, has_unsaved_rule, repeat_warning
 from sim.report import csv_tables
 from sim.report.atomic import replace_file, replacing
 from sim.report.citation import write_citation
 from sim.report.map_data import MapData
+from sim.report.program_log_file import write_program_log
 from sim.report.trace_file import TraceFile
 from sim.scenario.files import EXPERIMENTS, ScenarioFile, to_toml
 from sim.scenario.input_files import (
@@ -254,6 +255,8 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
     scenario = run.record.asked
     result = run.path / RESULT_FILE
     if scenario.link.sources and not run_code:
+        if has_unsaved_rule(run.record):
+            raise InputError("bad-run", "a rule of this run was a Python object, and is not saved")
         files = " and ".join(file for file, _ in scenario.link.sources)
         message = (
             f"to play this run, use meshsim view --run-code, which executes the copy of {files} "
@@ -399,6 +402,7 @@ def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
     packed = gzip.compress(msgspec.msgpack.encode(run.outcome), compresslevel=5, mtime=0)
     (folder / OUTCOME_FILE).write_bytes(packed)
     csv_tables.write_tables(folder, run.outcome)
+    write_program_log(folder, run.outcome)
     options = f"--driver {record.driver} --seed {record.seed}"
     from_folder = f"meshsim run RUN/{REPEAT_FILE} {options}"
     write_citation(

@@ -36,6 +36,7 @@ from sim.report.node_timeline import node_timeline
 from sim.report.overview_plot import OVERVIEW, overview_plot
 from sim.report.packet_plots import packet_plots
 from sim.report.plotting import Plot, TimeAxis, cap_note
+from sim.report.program_timeline import program_timeline_html
 from sim.report.run_folder import RunRecord, SavedRun
 from sim.report.run_verdict import (
     corrections_html,
@@ -173,6 +174,7 @@ def report_of(run: SavedRun) -> str:
         html.question_block(scenario.question, scenario.method, scenario.expectation),
         html.figures(overview),
         html.key_figures(_key_metrics(record, is_loaded=has_load(outcome, congestion))),
+        html.section("Program logs", program_timeline_html(run)),
         html.section("Expectations", expectations_html(record)),
         html.section("Corrected figures", corrections_html(run.record, record)),
         html.section("Measurements", html.table(*measurement_table(outcome.measured))),

@@ -33,6 +33,7 @@ from meshd.queries.scene.schema import (
 from meshd.queries.scene.shard_history import ShardHistory
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Instant
+from sim.outcomes.result import has_unsaved_rule
 from sim.report.run_folder import SavedRun, topology_of
 from sim.report.run_states import outages_of, states_of, with_absent_sites
 from sim.scenario.errors import ScenarioError
@@ -241,7 +242,7 @@ class RunScene:
         most = max(1, min(EMBEDDED_FRAMES_MAX, EMBEDDED_SITE_FRAMES_MAX // self._plan.n_sites))
         if len(frames) > most:
             scene.end_s = scene.now_s = frames[most] / SECOND
-            scene.note = "This page has only the first part of the run; meshsim view plays it all."
+            scene.note = f"This page has only the first part of the run{_view_advice(self._run)}."
         answers: list[tuple[Any, Any]] = [(["/v1/scene", 0, 0], scene), (["/v1/jobs"], self.jobs())]
         for at_s in (begin // SECOND for begin in frames[:most]):
             answers.append((["/v1/scene/frame", at_s], self.frame(InstantRequest(at_s))))
@@ -250,6 +251,14 @@ class RunScene:
                     (["/v1/scene/route", at_s, *ends], self.route(PairRequest(at_s, *ends)))
                 )
         return answers
+
+
+def _view_advice(run: SavedRun) -> str:
+    """Return a clause with the command that plays the whole run, or "" if none does."""
+    if has_unsaved_rule(run.record):
+        return ""
+    option = " --run-code" if run.record.asked.link.sources else ""
+    return f"; meshsim view{option} plays it all"
 
 
 def _start_alone(run: SavedRun) -> Topology:
