@@ -38,6 +38,10 @@ class Mesh(Protocol):
         """Run as `run_until` does, but stop as soon as the recorder has a new arrival."""
         ...
 
+    def is_up(self, name: str) -> bool:
+        """Return whether the node of this name is running."""
+        ...
+
     def check_possible(self, action: Action) -> None:
         """Raise `InputError` "unsupported-action" if this mesh can never perform the action."""
         ...

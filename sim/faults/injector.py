@@ -28,6 +28,7 @@ from sim.faults.damage import intact_blobs
 from sim.faults.impairments import change_impairments
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_on
 from sim.scenario.actions import (
+    Action,
     Backup,
     Behave,
     BlobKind,
@@ -52,6 +53,7 @@ from sim.scenario.actions import (
     Swallow,
     Tell,
 )
+from sim.scenario.node_selection import as_names
 
 
 class FaultInjector:
@@ -100,9 +102,22 @@ class FaultInjector:
         }
         """The handler of each action type that the injector can perform."""
 
+    def lack_of_target(self, action: Action) -> str:
+        """Say why a `flip-bit` or a `tell` has nothing to act on, or else return ""."""
+        if not isinstance(action, FlipBit | Tell):
+            return ""
+        # Unlike `_hosts`, this wakes no dormant satellite.
+        hosts = [self._simulator.hosts[name] for name in as_names(action.nodes)]
+        if any(host.is_dormant for host in hosts):
+            return ""
+        if isinstance(action, FlipBit):
+            has_blob = any(intact_blobs(host, action.blob, action.name) for host in hosts)
+            return "" if has_blob else "it found no intact blob that `blob` and `name` select"
+        peers = (peer for host in hosts if host.node for peer in host.node.neighbours.view())
+        return "" if any(peer.ready for peer in peers) else "its nodes had no neighbour"
+
     def _hosts(self, nodes: NodeSelector) -> list[Host]:
-        names = (nodes,) if isinstance(nodes, str) else nodes
-        return [self._simulator.host(name) for name in names]
+        return [self._simulator.host(name) for name in as_names(nodes)]
 
     def _each(self, action: Any, do: Callable[[Host], None]) -> None:
         for host in self._hosts(action.nodes):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from meshd.base.units import parse_offset
 from protocols.types import SECOND, Instant
@@ -46,7 +46,7 @@ from sim.scenario.schedule import ScheduledAction
 _Target: TypeAlias = tuple[str, ...]
 """The name of one node, or the sorted names of a link's two ends."""
 
-_PROCESS_FAULTS = (Pause, ShareCpu, Drain)
+PROCESS_FAULTS = (Pause, ShareCpu, Drain)
 """The faults that are a state of a node's process, and therefore cannot outlive it."""
 
 
@@ -71,6 +71,33 @@ class ActiveFaults:
         self._partitions: list[Partition] = []
         self._crashed: set[_Target] = set()
         """The nodes that wait for a `restart`, whereas a rebooting node starts by itself."""
+        self.random: dict[int, Action] = {}
+        """The faults that a seed has chosen, by their `id`. They get no warnings."""
+
+    def is_crashed(self, name: str) -> bool:
+        """Return whether a fault keeps a node down."""
+        return (name,) in self._faults.get(Restart, ())
+
+    def targets_for(self, kind: type) -> list[_Target]:
+        """Return the nodes and links that have a fault which this type of action ends."""
+        return list(self._faults.get(kind, ()))
+
+    def is_ended_by(self, action: Action) -> bool:
+        """Return whether an action such as `mend` would end any fault."""
+        if isinstance(action, Heal):
+            return bool(self._partitions or self._ended_by(Mend) or self._ended_by(Restore))
+        return any(target in self._ended_by(type(action)) for target in _targets_of(action))
+
+    def is_repeat(self, fault: TemporaryAction) -> bool:
+        """Return whether the latest fault on each target is the same as this, and has no end."""
+        if isinstance(fault, Partition):
+            return any(_covers(p, fault) and p.nodes == fault.nodes for p in self._partitions)
+        changes_disk = isinstance(fault, CrashAction) and not isinstance(fault, Kill)
+        drifts = isinstance(fault, Skew) and fault.drift_ppm
+        if changes_disk or drifts or isinstance(fault, Reboot | ShareCpu):
+            return False  # Each of these acts anew.
+        held = [self._ended_by(type(fault.undo())).get(each) for each in _targets_of(fault)]
+        return bool(held) and all(each and _covers(each[-1].fault, fault) for each in held)
 
     def actions_for(self, step: ScheduledAction) -> Sequence[Action]:
         """Record a step on named nodes, and return the actions that a driver performs for it."""
@@ -94,7 +121,7 @@ class ActiveFaults:
         faults = self._ended_by(type(fault.undo()))
         targets = _targets_of(fault)
         for target in targets:
-            if isinstance(fault, _PROCESS_FAULTS) and target in self._ended_by(Restart):
+            if isinstance(fault, PROCESS_FAULTS) and target in self._ended_by(Restart):
                 self._warn_of_crash(fault, target)
                 continue
             faults.setdefault(target, []).append(begun)
@@ -120,12 +147,12 @@ class ActiveFaults:
     def _end_process(self, node: _Target) -> None:
         for kind in (Resume, Undrain):
             for fault, _ in self._ended_by(kind).get(node, ()):
-                if isinstance(fault, _PROCESS_FAULTS):
+                if isinstance(fault, PROCESS_FAULTS):
                     self._remove(kind, node, fault)
                     self._warn_of_crash(fault, node)
 
     def _warn_of_crash(self, fault: TemporaryAction, node: _Target) -> None:
-        if fault.lasting:
+        if fault.lasting and id(fault) not in self.random:
             what = f"`{fault.__struct_config__.tag}` of {node[0]} does not last {fault.lasting}"
             self._warn(f"{what}, because a crash ends it: repeat it after the restart")
 
@@ -209,6 +236,13 @@ def effective_steps(steps: Iterable[ScheduledAction]) -> list[ScheduledAction]:
 def _targets_of(action: Action) -> list[_Target]:
     ends = link_ends(action)
     return [tuple(sorted(ends))] if ends else [(name,) for name in affected_nodes(action)]
+
+
+def _covers(earlier: TemporaryAction, later: TemporaryAction) -> bool:
+    """Return whether a fault has no end, and has the type and the values of a later one."""
+    ignored = dict.fromkeys(("at", "lasting", "nodes"))
+    is_same = type(earlier) is type(later) and asdict(earlier) | ignored == asdict(later) | ignored
+    return is_same and not earlier.lasting
 
 
 def _limited_to(action: Action, targets: Sequence[_Target]) -> Sequence[Action]:

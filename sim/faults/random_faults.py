@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from random import Random
 from typing import Any, get_args
 
@@ -38,7 +39,24 @@ DEFAULT_KINDS = tuple(kind for kind in FAULTS if kind not in (*UNBOUNDED_KINDS, 
 """The kinds from which a seed chooses unless the caller names others."""
 
 ROUNDS_MAX = 100
-"""Maximum number of rounds of sampling. A period gets one round for each minute, up to this."""
+"""Maximum number of rounds of sampling without long faults, where each minute gets one round."""
+
+SHORT_PERIOD_NS = 10 * MINUTE
+"""The longest period in which all faults are brief. A longer one gets fewer and longer faults."""
+
+LONG_PERIOD_ROUNDS = 5
+"""Number of rounds of sampling in a period with long faults, whatever its length."""
+
+_BLIP_NS = 2 * SECOND
+"""Duration up to which a fault stays brief, because a flap or a double crash consists of such."""
+
+_BRIEF_NS = 20 * SECOND
+"""The longest duration that the swarm gives a fault, and the shortest of a long fault."""
+
+_LONGEST_SHARE = 1 / 8
+"""Share of a period for which a long fault may last, which is three hours of a day."""
+
+_fields_of = cache(fields)  # msgspec resolves the type hints anew in each call.
 
 _ONSET_SHARE = 0.95
 """Share of a period in which faults begin, so that the last one still has time to act."""
@@ -66,8 +84,13 @@ class RandomFaults:
         length_ns: Duration,
         kinds: str | Iterable[str] | None,
         nodes: str | Iterable[str] | None,
+        *,
+        long_faults: bool = True,
     ) -> list[ScheduledAction]:
         """Return at least one fault, in order of time. All end within `length_ns` from `now`.
+
+        Args:
+            long_faults: Whether a period beyond `SHORT_PERIOD_NS` gets fewer and longer faults.
 
         Raises:
             ScenarioError: If the period, a kind or a node is invalid.
@@ -79,11 +102,23 @@ class RandomFaults:
         names = self._targets(topology, nodes)
         links = _links_of(topology, names, now, finish)
         scope = FaultScope(names, links, 0.0, _ONSET_SHARE * length_ns / SECOND)
-        rounds = min(math.ceil(length_ns / MINUTE), ROUNDS_MAX)
+        is_long = long_faults and length_ns > SHORT_PERIOD_NS
+        rounds = LONG_PERIOD_ROUNDS if is_long else min(math.ceil(length_ns / MINUTE), ROUNDS_MAX)
         _, actions = sample_faults(self._rng, scope, self._possible(kinds, scope), rounds)
+        if is_long:
+            actions = [self._stretched(each, length_ns) for each in actions]
         faults = (_confined(self._adapted(each), now - start, finish - start) for each in actions)
         steps = (ScheduledAction(start + parse_offset(each.at), each) for each in faults)
         return sorted(steps, key=lambda step: step.at)
+
+    def _stretched(self, fault: Action, period_ns: Duration) -> Action:
+        """Give half of the faults a long duration, which has a log-uniform distribution."""
+        if not isinstance(fault, TemporaryAction) or not fault.lasting:
+            return fault
+        if parse_offset(fault.lasting) <= _BLIP_NS or self._rng.random() < 0.5:
+            return fault
+        lasting_ns = _BRIEF_NS * (_LONGEST_SHARE * period_ns / _BRIEF_NS) ** self._rng.random()
+        return replace(fault, lasting=format_seconds(lasting_ns / SECOND))
 
     def _targets(self, topology: Topology, nodes: str | Iterable[str] | None) -> tuple[str, ...]:
         """Return the nodes that may fail. The end of a crash would start one that is `asleep`."""
@@ -132,8 +167,9 @@ class RandomFaults:
 
 def timeline_entry(action: Action) -> dict[str, Any]:
     """Return an action as an entry of a timeline, with its time and without default values."""
+    kind: type = type(action)
     entry: dict[str, Any] = {"at": action.at, "do": action.__struct_config__.tag}
-    for field in fields(action):
+    for field in _fields_of(kind):
         if (value := getattr(action, field.name)) != field.default:
             entry[field.encode_name] = list(value) if isinstance(value, tuple) else value
     return entry

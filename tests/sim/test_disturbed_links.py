@@ -120,7 +120,7 @@ def test_an_ambiguous_fault_is_refused(action: dict[str, Any], says: str) -> Non
         ({"between": ["b", "a"]}, {"nodes": "*"}, ["between=['a', 'b']"]),
         ({"nodes": "a"}, {"between": ["a", "b"]}, ["nodes=['a']"]),
         ({"between": ["b", "a"]}, {"between": ["a", "b"]}, []),
-        ({"between": ["a", "c"]}, {"between": ["a", "b"]}, []),
+        ({"between": ["a", "c"]}, {"between": ["a", "b"]}, ["between=['a', 'c']"]),
         ({"nodes": "a"}, {"nodes": "*"}, []),
     ],
 )

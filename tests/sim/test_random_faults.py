@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pickle
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
-from protocols.types import HOUR, SECOND
+from protocols.types import HOUR, MINUTE, SECOND
 from sim import Simulation
+from sim.cli import app
 from sim.faults.random_faults import (
     DEFAULT_KINDS,
     OPT_IN_KINDS,
@@ -20,6 +23,7 @@ from sim.scenario.errors import ScenarioError, Unsupported
 from sim.scenario.files import action_from_mapping, scenario_from_mapping
 from sim.scenario.node_selection import affected_nodes, link_ends
 from sim.scenario.schedule import ends_of
+from sim.scenario.script_actions import CALLS_FILE
 from sim.scenario.topology import build_topology
 
 LINE = {
@@ -32,12 +36,23 @@ NOW = scenario_from_mapping(LINE).start + 1_234_567_891
 
 
 def sample(
-    length_ns=30 * SECOND, kinds=None, nodes=None, driver="heap", warn=pytest.fail, seeds=50, **keys
+    length_ns=30 * SECOND,
+    kinds=None,
+    nodes=None,
+    driver="heap",
+    warn=pytest.fail,
+    seeds=50,
+    long_faults=True,
+    **keys,
 ):
     scenario = scenario_from_mapping(LINE | keys)
     topology = build_topology(scenario, Path())
     sources = (RandomFaults(scenario, seed, driver, warn) for seed in range(seeds))
-    return [f for each in sources for f in each.sample(topology, NOW, length_ns, kinds, nodes)]
+    return [
+        f
+        for each in sources
+        for f in each.sample(topology, NOW, length_ns, kinds, nodes, long_faults=long_faults)
+    ]
 
 
 @pytest.mark.parametrize("length_ns", [SECOND, 30 * SECOND + 1])
@@ -81,8 +96,37 @@ def test_the_order_of_kinds_and_nodes_changes_nothing():
     assert one == sample(kinds=["loss", "crash"], nodes=["b", "a"])
 
 
-def test_a_long_period_has_more_faults_up_to_a_limit():
-    assert ROUNDS_MAX <= len(sample(24 * HOUR, "crash", seeds=1, duration="2d")) <= 3 * ROUNDS_MAX
+def test_without_long_faults_a_long_period_has_more_faults_up_to_a_limit():
+    faults = sample(24 * HOUR, "crash", seeds=1, long_faults=False, duration="2d")
+    assert ROUNDS_MAX <= len(faults) <= 3 * ROUNDS_MAX
+
+
+def test_a_day_has_few_faults_of_seconds_to_hours():
+    faults = sample(24 * HOUR, "crash", seeds=20, duration="2d")
+    spans = [(each.at, ends_of(each.action, each.at)[0].at) for each in faults]
+    lengths = sorted(finish - begin for begin, finish in spans)
+    assert len(faults) <= 20 * 15
+    assert lengths[0] < 20 * SECOND and 2 * HOUR < lengths[-1] <= 3 * HOUR
+    assert all(finish <= NOW + 24 * HOUR for _, finish in spans)
+
+
+def test_ten_minutes_have_no_long_faults():
+    keys = {"seeds": 3, "duration": "1h"}
+    assert sample(10 * MINUTE, **keys) == sample(10 * MINUTE, long_faults=False, **keys)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keys", [{}, {"long_faults": False}])
+def test_saved_calls_keep_their_faults_even_if_they_are_older_than_the_keyword(keys, tmp_path):
+    with Simulation(LINE | {"duration": "11m"}) as mesh:
+        mesh.random_faults("11m", kinds="crash", nodes="c", **keys)
+        trace = mesh.finish().trace_hash
+        keyword = b", long_faults=False"
+        pickle.loads(pickle.dumps(mesh).replace(keyword, b" " * len(keyword))).close()
+        script = mesh.save(tmp_path, report=False) / CALLS_FILE
+    script.write_bytes(script.read_bytes().replace(keyword, b""))
+    words = ["run", str(tmp_path / "repeat.toml"), "--no-out"]
+    assert trace in CliRunner().invoke(app, words).output
 
 
 def test_real_daemons_get_the_kinds_that_they_support():
@@ -102,6 +146,7 @@ def test_real_daemons_get_the_kinds_that_they_support():
         ({"kinds": "crush"}, "crash"),
         ({"kinds": "EIO"}, "would not end in time"),
         ({"kinds": []}, "one or more names"),
+        ({"long_faults": "no"}, "True or False"),
         ({"nodes": 3}, "one or more names"),
         ({"nodes": "z"}, "z"),
         ({"omit": ["crash"]}, "use `kinds`"),

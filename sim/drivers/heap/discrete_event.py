@@ -187,6 +187,12 @@ class NodeMesh:
     async def run_until_arrival(self, at: Instant) -> None:
         self.world.run_while(lambda: not self.recorder.ends_wait, at)
 
+    def is_up(self, name: str) -> bool:
+        world = self.world
+        if isinstance(world, LazyWorld):
+            return bool(world.fleet.alive[world.lattice.index_of(name)])
+        return name in world.hosts and world.hosts[name].node is not None
+
     def check_possible(self, action: Action) -> None:
         """Raise `InputError` "unsupported-action" if the world was built without what it needs."""
         if isinstance(action, PublishSky) and not self.sky_operator:

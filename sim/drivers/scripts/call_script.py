@@ -32,6 +32,9 @@ from sim.scenario import actions
 '''
 """The docstring and the imports of the script."""
 
+_RANDOM_FAULTS = "await mesh.random_faults"
+"""The call that is always recorded with `long_faults`, unlike in the records of release 0.8.0."""
+
 
 class _Call(NamedTuple):
     """A recorded call, with the file name and line at which the user made it."""
@@ -62,6 +65,8 @@ class CallScript:
             self.trouble = f"it has more than {CALLS_MAX:,} calls"
         if self.trouble:
             return
+        if call == _RANDOM_FAULTS and keys.get("long_faults") is None:
+            keys = {**keys, "long_faults": True}
         try:
             statement = f"{call}({_arguments(arguments, keys)})"
         except TypeError as error:
@@ -75,7 +80,11 @@ class CallScript:
         exec(_OPENING, names)
         for statement, was_refused, where in self._calls:
             file, _, line = where.rpartition(":")
-            code = compile(statement.removeprefix("await "), file, "exec")
+            source = statement.removeprefix("await ")
+            is_old = statement.startswith(_RANDOM_FAULTS) and "long_faults=" not in statement
+            if is_old and not was_refused:
+                source = source.removesuffix(")") + ", long_faults=False)"
+            code = compile(source, file, "exec")
             with suppress(Exception) if was_refused else nullcontext():  # It is refused again.
                 exec(code.replace(co_firstlineno=int(line) if line.isdigit() else 1), names)
 

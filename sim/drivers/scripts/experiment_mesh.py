@@ -7,6 +7,7 @@ import reprlib
 from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
+from pathlib import PurePath
 from typing import Any, TypeVar, get_args
 
 import msgspec
@@ -41,7 +42,8 @@ from sim.scenario.draws import DRAWN_PLANE
 from sim.scenario.errors import ScenarioError, UnknownId, at_key
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.regions import satellites_over
-from sim.scenario.schedule import HOLDER, ScheduledAction, ends_of, steps_of
+from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
+from sim.scenario.script_actions import CALLS_FILE
 from sim.scenario.times import RunTime, TimeSpan, instant_of, span_ns
 
 T = TypeVar("T")
@@ -319,6 +321,7 @@ class ExperimentMesh(MeshObserver):
         kinds: str | Iterable[str] | None = None,
         nodes: str | Iterable[str] | None = None,
         omit: Iterable[Mapping[str, Any]] = (),
+        long_faults: bool | None = None,
     ) -> list[dict[str, Any]]:
         """Schedule faults that the seed chooses, as in swarm testing, without advancing time.
 
@@ -329,6 +332,9 @@ class ExperimentMesh(MeshObserver):
             nodes: Names or patterns of the nodes that may fail or lose links. By default, all of
                 `names` except those in `node.asleep`.
             omit: Faults to leave out if the seed chooses them, as another run has returned them.
+            long_faults: Whether a period of over ten minutes gets few faults, of which some last
+                for up to an eighth of it. With False it gets many of at most 20 s, as in release
+                0.8.0. The default is True, except in the script of a saved `Simulation`.
 
         Returns:
             The faults in order of time, as entries of a timeline, which `do` also accepts.
@@ -342,11 +348,16 @@ class ExperimentMesh(MeshObserver):
         omitted = list(omit)
         if not all(isinstance(each, Mapping) for each in omitted):
             raise ScenarioError("`omit` takes a list of returned faults; to choose, use `kinds`")
-        faults = self._random_faults.sample(runner.setting, self.now, length_ns, kinds, nodes)
+        if long_faults is None:  # Only the calls that release 0.8.0 has saved lack the keyword.
+            long_faults = PurePath(runner.scenario.script).name != CALLS_FILE
+        elif long_faults not in (True, False):
+            raise ScenarioError(f"`long_faults` must be True or False, not {long_faults!r}")
+        faults = self._random_faults.sample(
+            runner.setting, self.now, length_ns, kinds, nodes, long_faults=long_faults
+        )
         faults = [fault for fault in faults if timeline_entry(fault.action) not in omitted]
         for fault in faults:
-            for step in (fault, *ends_of(fault.action, fault.at)):
-                runner.schedule(step.at, step.action, step.ends)
+            runner.schedule_random(fault)
         return [timeline_entry(fault.action) for fault in faults]
 
     async def renew(self, /, source: str, *nodes: str, **keys: Any) -> None:

@@ -13,10 +13,10 @@ from pathlib import Path
 import msgspec
 
 from meshd.orbits.sky import parse_duration
-from protocols.types import MILLISECOND, Instant, PacketId
+from protocols.types import MILLISECOND, SECOND, Instant, PacketId
 from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
-from sim.faults.impairments import DisturbedTargets
+from sim.faults.ineffective import IneffectiveFaults
 from sim.faults.overlaps import ActiveFaults
 from sim.invariants.packets import packets_so_far
 from sim.invariants.time_bounds import TimeBounds
@@ -98,8 +98,8 @@ class ScenarioRunner:
         self.failed_claims: list[str] = []
         self.warnings: list[str] = []
         self._warned_of: set[str] = set()
-        self._disturbed = DisturbedTargets(self.warn)
         self._faults = ActiveFaults(self.warn)
+        self._ineffective = IneffectiveFaults(scenario, setting, self._faults, mesh.is_up)
         mesh.recorder.on_warning = self.warn
         if isinstance(mesh, NodeMesh):
             mesh.world.jobs.sky_at = lambda at: self.setting.sky_at(at)
@@ -190,10 +190,26 @@ class ScenarioRunner:
             else:
                 for step in ends_of(action, self.mesh.now):
                     self.schedule(step.at, step.action, step.ends)
+        if ends is None and id(action) not in self._faults.random:
+            self._warn_if_ineffective(action)
         name = ""
         for each in self._faults.actions_for(ScheduledAction(self.mesh.now, action, ends)):
             name = await self._perform(each)
         return name
+
+    def _warn_if_ineffective(self, action: Action) -> None:
+        """Warn of a fault that is about to do nothing, once for each type of action and reason."""
+        now = self.mesh.now
+        reason = self._ineffective.reason(action, now)
+        if not reason and isinstance(self.mesh, NodeMesh):
+            reason = self.mesh.world.injector.lack_of_target(action)
+        if reason:
+            word = f"`{action.__struct_config__.tag}`"
+            names = affected_nodes(action)
+            shown = " and ".join(names) if len(names) <= 2 else f"{len(names):,} nodes"
+            what = f"{word} of {shown}" if names else word
+            at_s = (now - self.scenario.start) / SECOND
+            self.warn(f"{what} did nothing at {at_s:g} s, because {reason}", f"{word} {reason}")
 
     async def _perform(self, action: Action) -> str:
         if isinstance(action, Standing):
@@ -202,7 +218,7 @@ class ScenarioRunner:
                 raise ScenarioError(f"two standing jobs are called {action.name!r}: set `name`")
         nodes: NodeSelector = affected_nodes(action)
         name = await self.mesh.act(action) if nodes or not hasattr(action, "nodes") else ""
-        self._disturbed.on_action(action)
+        self._ineffective.on_action(action)
         if isinstance(action, PublishSky):
             self._follow_sky()
         if isinstance(action, Submit) and action.workflow:
@@ -279,6 +295,12 @@ class ScenarioRunner:
     def schedule(self, at: Instant, action: Action, ends: Action | None = None) -> None:
         """Add an action to the schedule, after those that are due at the same instant."""
         insort(self._steps, ScheduledAction(at, action, ends), key=lambda step: step.at)
+
+    def schedule_random(self, fault: ScheduledAction) -> None:
+        """Add a fault that the seed has chosen, and its end. Neither gets a warning."""
+        self._faults.random[id(fault.action)] = fault.action
+        for step in (fault, *ends_of(fault.action, fault.at)):
+            self.schedule(step.at, step.action, step.ends)
 
     async def run_to_end(self) -> Outcome:
         """Advance to the end of the scenario and return the outcome.
