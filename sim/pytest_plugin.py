@@ -33,7 +33,7 @@ from __future__ import annotations
 import shutil
 import warnings
 from collections import Counter
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack
 from functools import partial
 from inspect import iscoroutinefunction
@@ -55,11 +55,15 @@ from sim.pytest_support.reruns import (
     fault_lines,
     run_item,
     shrink_faults,
+    tear_down_wider_scopes,
 )
 from sim.scenario.errors import Unsupported
 
 if TYPE_CHECKING:
     from sim.simulation import Simulation
+
+SEEDS_MAX = 100_000
+"""Maximum of `--mesh-seeds`, because pytest collects a test for each seed before it runs any."""
 
 
 class MeshFactory:
@@ -72,11 +76,13 @@ class MeshFactory:
         """The test's seed, from which its own random choices should follow too."""
         self._run = run or ItemRun()
         self._run.options = f"--mesh-driver {driver} --mesh-seed {seed}"
+        self._run.folder = folder
         self._journal = MeshJournal(folder / "journal")
         self._journal.path.touch()
         self._folder = folder
         self._meshes: list[Simulation] = []
         self._reported_claims: Counter[str] = Counter()
+        self._reported_warnings: set[str] = set()
         self._has_failed = False
 
     def __call__(
@@ -106,9 +112,15 @@ class MeshFactory:
         label = f"mesh {len(self._meshes) + 1}"
         mesh = JournaledSimulation(self._journal, label, self._run.omitted, **options)
         self._meshes.append(mesh)
-        for warning in mesh.warnings:
-            warnings.warn(warning, stacklevel=2)
+        self._warn(mesh.warnings)
         return mesh
+
+    def _warn(self, messages: Iterable[str]) -> None:
+        """Pass the warnings of meshes on to pytest, once each, except in the shrinker's trials."""
+        for message in () if self._run.omitted else messages:
+            if message not in self._reported_warnings:
+                self._reported_warnings.add(message)
+                warnings.warn(message, stacklevel=3)
 
     def check_claims(self) -> None:
         """Fail the test if it has made a false claim that has not been reported yet."""
@@ -148,7 +160,8 @@ class MeshFactory:
         if not lines:
             logs = f"; any logs are in {self._folder}" if self.driver == "real" else ""
             lines = [f"{self._run.options}; no mesh has started{logs}"]
-        report.sections.append(("meshes", "\n".join(lines + fault_lines(self._entries()) + claims)))
+        lines += fault_lines(self._entries(), self._folder)
+        report.sections.append(("meshes", "\n".join(lines + claims)))
 
     def close(self) -> None:
         """Close every mesh, even if one raises, and remove the logs unless the test has failed."""
@@ -159,16 +172,20 @@ class MeshFactory:
             stack.callback(self._entries)
             for mesh in self._meshes:
                 stack.callback(mesh.close)
+        self._warn(entry.value for entry in self._run.entries if entry.kind == "warning")
 
 
 def _keep_logs(mesh: Simulation, folder: Path) -> str:
     """Say where the logs of a mesh are. Simulated nodes have none, so their run is saved."""
-    if mesh.logs is not None:
-        return f"the logs are in {mesh.logs}"
+    from sim.report.program_log_file import PROGRAM_LOG_FILE  # It imports much of the simulator.
+
     try:
-        return f"the run is saved in {mesh.save(folder, report=False)}"
+        kept = mesh.logs or mesh.save(folder, report=False)
     except (MeshError, OSError) as error:
         return f"the run is not saved: {error}"
+    text = f"the logs are in {kept}" if mesh.logs else f"the run is saved in {kept}"
+    log = kept / PROGRAM_LOG_FILE
+    return f"{text}\nthe log of its programs is {log}" if log.exists() else text
 
 
 _FACTORY = pytest.StashKey[MeshFactory]()
@@ -210,6 +227,9 @@ def pytest_configure(config: pytest.Config) -> None:
     options = config.option
     if options.mesh_seeds is not None and options.mesh_seeds < 1:
         raise pytest.UsageError(f"--mesh-seeds must be at least 1, not {options.mesh_seeds}")
+    if (options.mesh_seeds or 0) > SEEDS_MAX:
+        limit = f"--mesh-seeds must be at most {SEEDS_MAX}, not {options.mesh_seeds}"
+        raise pytest.UsageError(f"{limit}: for more, run pytest again with a higher --mesh-seed")
     if options.mesh_driver == "real" and (options.mesh_twice or options.mesh_shrink):
         reason = "--mesh-twice and --mesh-shrink need runs that repeat exactly"
         raise pytest.UsageError(f"{reason}: leave out --mesh-driver real")
@@ -245,17 +265,22 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     if not isinstance(item, pytest.Function) or "make_mesh" not in item.fixturenames:
         return None
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
-    first = run_item(item, nextitem)
+    first = run_item(item)
     reports = first.reports
     if options.mesh_shrink and first.failure and first.faults:
         if "subtests" in item.fixturenames:
             text = "A test with subtests is not shrunk, because each rerun would report them."
         else:
-            text = shrink_faults(first, partial(run_item, item, nextitem))
+            text = shrink_faults(first, partial(run_item, item))
         failed = next((each for each in reports if each.failed), reports[1])
         failed.sections.append(("fewest faults", text))
     elif options.mesh_twice and first.has_passed:
-        reports = check_determinism(first, run_item(item, nextitem))
+        reports = check_determinism(first, run_item(item))
+    if (wider := tear_down_wider_scopes(item, nextitem)).failed:
+        if reports[-1].failed:  # pytest expects one report of a test's teardown.
+            reports[-1].sections.append(("teardown of wider scopes", wider.longreprtext))
+        else:
+            reports[-1] = wider
     for report in reports:
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)

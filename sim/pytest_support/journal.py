@@ -12,8 +12,8 @@ import pytest
 FaultEntry: TypeAlias = dict[str, Any]
 """A fault as an entry of a timeline, as `random_faults` returns it."""
 
-EntryKind: TypeAlias = Literal["fault", "claim", "trace"]
-"""The subject of an entry: a random fault, a copy's false claim, or the trace of a closed mesh."""
+EntryKind: TypeAlias = Literal["fault", "claim", "trace", "warning"]
+"""An entry's subject: a random fault, a copy's false claim, or a closed mesh's trace or warning."""
 
 
 class MeshJournalEntry(NamedTuple):

@@ -56,6 +56,8 @@ class JournaledSimulation(Simulation):
         try:
             if self._open is not None and not self._is_replaying:
                 self._journal.append("trace", self._label, self._trace_summary())
+                for warning in self._open.warnings:
+                    self._journal.append("warning", self._label, warning)
         finally:
             super().close()
 

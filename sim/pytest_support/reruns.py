@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import cast
 
 import pytest
 from _pytest.runner import runtestprotocol  # pytest has no public way to run an item again.
@@ -12,6 +16,9 @@ from sim.pytest_support.journal import FaultEntry, MeshJournalEntry
 
 RERUNS_MAX = 100
 """Maximum number of times that one failed test is run again with fewer faults."""
+
+FAULTS_SHOWN = 10
+"""Number of random faults that a report prints. If there are more, a file has them all."""
 
 
 @dataclass(slots=True)
@@ -26,6 +33,8 @@ class ItemRun:
     """The journal of the test's meshes."""
     options: str = ""
     """The options of pytest that repeat the run."""
+    folder: Path | None = None
+    """The folder for the files that the run's report names."""
     failure: tuple[object, ...] = ()
     """The signature of the first failure, by which it is recognised in another run."""
 
@@ -51,15 +60,17 @@ ITEM_RUN = pytest.StashKey[ItemRun]()
 """The key under which a test holds its present run, if it may be run more than once."""
 
 
-def run_item(
-    item: pytest.Function, following: pytest.Item | None, omitted: Sequence[FaultEntry] = ()
-) -> ItemRun:
-    """Run a test with new function-scoped fixtures, without reporting its outcome."""
+def run_item(item: pytest.Function, omitted: Sequence[FaultEntry] = ()) -> ItemRun:
+    """Run a test with new function-scoped fixtures, without reporting its outcome.
+
+    Fixtures of wider scope stay in place until `tear_down_wider_scopes`.
+    """
     run = ItemRun(omitted)
     item.stash[ITEM_RUN] = run
     function = item.obj
     try:
-        run.reports = runtestprotocol(item, log=False, nextitem=following)
+        # pytest keeps the fixtures of `nextitem` and its ancestors, and so of all wider scopes.
+        run.reports = runtestprotocol(item, log=False, nextitem=cast("pytest.Item", item.parent))
     finally:
         del item.stash[ITEM_RUN]
         # pytest-trio wraps the function in each run, and a method needs a new instance.
@@ -68,9 +79,22 @@ def run_item(
     return run
 
 
+def tear_down_wider_scopes(item: pytest.Item, following: pytest.Item | None) -> pytest.TestReport:
+    """End the fixtures that the following test does not share, and return the report of that."""
+    tear_down = partial(item.session._setupstate.teardown_exact, following)
+    interrupts = (pytest.exit.Exception, KeyboardInterrupt)
+    capture = item.config.pluginmanager.get_plugin("capturemanager")
+    with capture.item_capture("teardown", item) if capture else nullcontext():
+        call = pytest.CallInfo.from_call(tear_down, "teardown", reraise=interrupts)
+    return pytest.TestReport.from_item_and_call(item, call)
+
+
 def check_determinism(first: ItemRun, second: ItemRun) -> list[pytest.TestReport]:
     """Return the reports of a test that has passed once, which fails if its second run differs."""
-    advice = "Look for unseeded randomness, the real clock, or state that outlives the test."
+    advice = (
+        "Look for state that outlives the test, for `os.urandom`, `secrets` or NumPy's unseeded "
+        "generators, and for `random`, `uuid4` or the real clock outside a spawned program."
+    )
     if failed := next((report for report in second.reports if report.failed), None):
         failed.sections.append(("not deterministic", f"The first run has passed. {advice}"))
         return second.reports
@@ -82,7 +106,7 @@ def check_determinism(first: ItemRun, second: ItemRun) -> list[pytest.TestReport
             *(f"first run,  {line}" for line in first.traces),
             *(f"second run, {line}" for line in second.traces),
             advice,
-            *fault_lines(first.entries),
+            *fault_lines(first.entries, first.folder),
         ]
     else:
         return first.reports
@@ -116,13 +140,32 @@ def shrink_faults(failed: ItemRun, rerun: Callable[[Sequence[FaultEntry]], ItemR
     count = f"{len(smallest.faults)} of its {len(failed.faults)} faults"
     limit = f" The search has stopped after {RERUNS_MAX} runs." if reruns == RERUNS_MAX else ""
     summary = f"The test fails in the same way with {count}.{limit}"
-    return "\n".join([summary, *fault_lines(smallest.entries)])
+    return "\n".join([summary, *fault_lines(smallest.entries, failed.folder, "fewest-faults.txt")])
 
 
-def fault_lines(entries: Sequence[MeshJournalEntry]) -> list[str]:
+def fault_lines(
+    entries: Sequence[MeshJournalEntry], folder: Path | None, name: str = "faults.txt"
+) -> list[str]:
+    """Return the first random faults for a report, and write a longer list to a file.
+
+    All of them are returned if the file `name` cannot be written in `folder`.
+    """
+    faults = [entry for entry in entries if entry.kind == "fault"]
+    lines = _as_calls(faults)
+    if len(faults) <= FAULTS_SHOWN or folder is None:
+        return lines
+    try:
+        folder.mkdir(exist_ok=True)  # A run that has passed has removed its folder.
+        (folder / name).write_text("\n".join(lines) + "\n", encoding="utf-8")
+    except OSError:
+        return lines
+    rest = f"These are the first {FAULTS_SHOWN} faults. All {len(faults):,} are in {folder / name}"
+    return [*_as_calls(faults[:FAULTS_SHOWN]), rest]
+
+
+def _as_calls(faults: Sequence[MeshJournalEntry]) -> list[str]:
     """Return the random faults of each mesh, as calls that can replace `random_faults`."""
     lines: dict[str, list[str]] = {}
-    for kind, mesh, value in entries:
-        if kind == "fault":
-            lines.setdefault(mesh, [f"random faults of {mesh}:"]).append(f"    mesh.do({value})")
+    for _, mesh, value in faults:
+        lines.setdefault(mesh, [f"random faults of {mesh}:"]).append(f"    mesh.do({value})")
     return [line for group in lines.values() for line in group]

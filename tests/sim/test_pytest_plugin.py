@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 from textwrap import dedent
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -155,6 +156,22 @@ async def test_fragile(make_mesh):
 """
 """A user's tests, of which one is not deterministic with seed 4, and one fails with seed 5."""
 
+RERUNS = """
+@pytest.fixture(scope="session")
+def key():
+    open("set-up-once", "x").close()
+    yield os.urandom(8)
+    raise OSError("the key is stuck")
+
+def test_many_faults(make_mesh):
+    make_mesh(LAB | {"duration": "1h"}).random_faults("1h", kinds="flap", long_faults=False)
+    assert False
+
+def test_last(make_mesh, key):
+    make_mesh(LAB).restart("b")
+"""
+"""A user's tests, with many faults, a fault that does nothing, and a fixture of session scope."""
+
 CONFTEST = {"conftest.py": 'pytest_plugins = ["sim.pytest_plugin"]'}
 
 
@@ -239,6 +256,21 @@ def test_seeds_are_run_twice_and_their_failures_shrunk(tmp_path: Path, workers: 
 )
 def test_options_that_cannot_work_are_refused(tmp_path: Path, options: str):
     assert run_pytest(tmp_path, CONFTEST, *options.split()).startswith("ERROR: --")
+
+
+def test_reruns_share_wider_fixtures_and_reports_are_short(tmp_path: Path):
+    said = run_pytest(tmp_path, {**CONFTEST, "test_mine.py": OPENING + RERUNS}, "--mesh-twice")
+    assert re.search(r"1 failed, 1 passed, \d warnings?, 1 error", said), said
+    assert "OSError: the key is stuck" in said and "FileExistsError" not in said
+    assert "`restart` of b did nothing" in said
+    ((count, file),) = re.findall(r"All (\d+) are in (.*)", said)
+    assert said.count("mesh.do(") == 10 < int(count) == Path(file).read_text().count("mesh.do(")
+
+
+def test_too_many_seeds_are_refused():
+    options = SimpleNamespace(mesh_seeds=sim.pytest_plugin.SEEDS_MAX + 1)
+    with pytest.raises(pytest.UsageError, match="--mesh-seeds must be at most"):
+        sim.pytest_plugin.pytest_configure(SimpleNamespace(option=options))
 
 
 def test_the_shrinker_stops_at_its_limit():
