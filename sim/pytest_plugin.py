@@ -57,7 +57,7 @@ from sim.pytest_support.reruns import (
     shrink_faults,
     tear_down_wider_scopes,
 )
-from sim.scenario.errors import Unsupported
+from sim.scenario.errors import Unsupported, UnsupportedWait
 
 if TYPE_CHECKING:
     from sim.simulation import Simulation
@@ -319,6 +319,8 @@ def _skip_reason(error: BaseException) -> str | None:
     if isinstance(error, BaseExceptionGroup):
         reasons = [_skip_reason(each) for each in error.exceptions]
         return None if None in reasons else reasons[0]
+    if isinstance(error, UnsupportedWait):
+        return None
     return str(error) if isinstance(error, Unsupported | SkipTest | pytest.skip.Exception) else None
 
 

@@ -64,3 +64,7 @@ def under_key(prefix: str) -> Iterator[None]:
     except ScenarioError as error:
         errors = [ScenarioError(each.message, prefix + dotted(each.place)) for each in error.faults]
         raise ScenarioError.from_faults([each.faults[0] for each in errors]) from None
+
+
+class UnsupportedWait(Unsupported):
+    """A program's wait that simulated time cannot follow. It may be a bug, so no test skips it."""

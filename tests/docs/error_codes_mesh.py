@@ -396,6 +396,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The contact plan has no route to the destination.",
             "Run `meshd route --explain` to see why.",
         ),
+        "no-folder": (
+            "A client's `folder` cannot be created, or its daemon is reached through a shared API.",
+            "Check the daemon's home, or set `MESHD_FOLDER` to a folder that you may write.",
+        ),
         "no-plan": (
             "The daemon has no constellation from which to predict contacts.",
             "Start it with `--constellation` or `--catalog`.",

@@ -63,7 +63,8 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "no-sweep": ("The folder does not contain a sweep.", "Create one with `meshsim sweep`."),
         "no-trace": (
             "The run has no trace.",
-            "Use another driver: the `real` driver writes no traces.",
+            "Follow the message. The `real` driver writes no traces, and a folder cannot repeat a "
+            "run that used `client` or `spawn`.",
         ),
         "no-figure": ("The run has no figure of this name.", "Choose one that the message lists."),
         "bad-history": (

@@ -14,9 +14,9 @@ import pytest
 APPLICATION = Path(__file__).with_name("faulty_application.py")
 
 
-def runs_of(seeds: Iterable[int], hash_seed: str) -> dict[int, dict]:
+def runs_of(seeds: Iterable[int], hash_seed: str, script: Path = APPLICATION) -> dict[int, dict]:
     output = subprocess.check_output(
-        [sys.executable, APPLICATION, *map(str, seeds)],
+        [sys.executable, script, *map(str, seeds)],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
     )
     return {run["seed"]: run for run in map(json.loads, output.splitlines())}
@@ -37,3 +37,12 @@ def test_two_processes_give_equal_traces(seeds: range):
     assert first == second
     assert len({run["trace"] for run in first.values()}) == len(seeds)
     assert {"completed", "failed"} <= {text for run in first.values() for _, text in run["log"]}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("count", [1, pytest.param(50, marks=pytest.mark.extended)])
+def test_ordinary_python_gives_equal_traces_in_two_processes(count: int):
+    script = APPLICATION.parent / "drivers/wildfire.py"
+    first = runs_of(range(1, count + 1), "1", script)
+    assert first == runs_of(range(count, 0, -1), "2", script)
+    assert all(seen for each in first.values() for seen, _, _ in each["runs"])

@@ -44,6 +44,7 @@ from sim.drivers.daemons.commands import (
 from sim.drivers.daemons.daemon_jobs import DaemonJobClient
 from sim.drivers.daemons.daemon_operator import DaemonOperator
 from sim.drivers.daemons.daemon_requests import DaemonRequests
+from sim.engine.host import SkewedClock
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
 from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome
@@ -101,6 +102,7 @@ class DaemonMesh(ABC):
         self._nursery = nursery
         self.on_started: Callable[[str], None] = lambda name: None
         """A callback for each daemon that has started after the launch."""
+        self._skews: dict[str, SkewedClock] = {}
         self.on_killed: Callable[[str], None] = lambda name: None
         """A callback for each daemon that is about to be killed."""
         self.requests = DaemonRequests(self, self._group_of, nursery)
@@ -143,7 +145,7 @@ class DaemonMesh(ABC):
             Heal: lambda action: self._set_partitions(SetPartitions()),
             Pause: lambda action: self._each(action, lambda name: SetPaused(name, True)),
             Resume: lambda action: self._each(action, lambda name: SetPaused(name, False)),
-            Skew: lambda action: self._each(action, lambda name: _skewed(name, action)),
+            Skew: lambda action: self._each(action, lambda name: self._note(_skewed(name, action))),
             Disturb: self._set_impairment,
             Calm: self._set_impairment,
             Recover: lambda action: self._recover(),
@@ -312,6 +314,15 @@ class DaemonMesh(ABC):
         for name in names:
             self.on_started(name)
 
+    def local_time(self, name: str, now: Instant) -> Instant:
+        """Return what a daemon's clock shows under the action `skew`, without asking it."""
+        return self._skews[name].read(now) if name in self._skews else now
+
+    def _note(self, skew: SetClockSkew) -> SetClockSkew:
+        shown = self.local_time(skew.name, self.now)
+        self._skews[skew.name] = SkewedClock(self.now, skew.offset_ns, skew.drift_ppm, shown)
+        return skew
+
     async def _kill(self, action: Kill) -> None:
         for name in as_names(action.nodes):
             if self._alive.pop(name, None) is not None:
@@ -404,7 +415,7 @@ class DaemonMesh(ABC):
         await self._set_partitions(SetPartitions())
         await self._set_impairment(None)
         for name in self._ever_started:
-            for command in (SetPaused(name, False), SetClockSkew(name, 0, 0)):
+            for command in (SetPaused(name, False), self._note(SetClockSkew(name, 0, 0))):
                 await self._group_of(name).execute(command)
         await self._restart(Restart(nodes=tuple(self._ever_started)))
         await self._operator.recover()

@@ -34,8 +34,10 @@ from protocols.stream import Target
 from sim.drivers.programs.guest_loop import GuestLoop
 from sim.drivers.programs.host_context import HostContexts
 from sim.drivers.programs.host_driver import HostDriver
+from sim.drivers.programs.interrupts import CANCELLATIONS_MAX
 from sim.drivers.programs.node_programs import NodePrograms
 from sim.drivers.programs.real_shards import RealShards
+from sim.drivers.programs.replacements import ReplacementsInUse
 from sim.engine.host import Host
 from sim.engine.program_shards import ProgramOrder, ProgramResult
 from sim.world import World
@@ -78,6 +80,7 @@ class WorldApplications:
         self.loop = GuestLoop(world)
         self.loop.start()
         self.spawned = NodePrograms(self.loop.spawn)
+        self.replacements = ReplacementsInUse()
         self._attended: set[str] = set()
         """The names of the hosts that have a client."""
         self.real_shards = RealShards(self._check_interrupt)
@@ -95,9 +98,16 @@ class WorldApplications:
     def _check_interrupt(self) -> None:
         self.loop.check_interrupt()  # A stepped run replaces this callback later.
 
+    def report_standstill(self) -> None:
+        self.loop.real_waits.report_standstill(self.world.now)
+
     def home_of(self, host: Host) -> Path:
         """Return the real folder in which a host's applications keep files across crashes."""
         return Path(self._homes.name, str(host.index))
+
+    def program_data_of(self, host: Host) -> Path:
+        """Return the part of a host's home that holds the folders of users' programs."""
+        return self.home_of(host) / "programs"
 
     def at(self, host: Host) -> HostApplications:
         """Return the applications of a running host, ready to be called from outside trio."""
@@ -137,6 +147,7 @@ class WorldApplications:
         try:
             self.loop.close()
         finally:
+            self.replacements.close()
             self.real_shards.close()
             self._homes.cleanup()
 
@@ -152,7 +163,21 @@ class WorldApplications:
             self._note_ends(host.name, applications)
             self.loop.wake()
             applications.life.cancel()
-            self.spawned.on_killed(host.name)
+            if self.spawned.runs_on(host.name):
+                self._end_programs(host)
+
+    def _end_programs(self, host: Host) -> None:
+        """Unwind the programs of a crashed host while it is down, and discard what that writes."""
+        folder = self.program_data_of(host)
+        at_crash = self.home_of(host).with_suffix(".crash")
+        _copy_folder(folder, at_crash)
+        for _ in range(CANCELLATIONS_MAX):  # Their cleanup may raise new shields.
+            if self.spawned.runs_on(host.name):
+                self.spawned.on_killed(host.name)
+                self.loop.run_until_idle()
+        shutil.rmtree(folder, ignore_errors=True)
+        if at_crash.exists():
+            at_crash.rename(folder)
 
     def _note_ends(self, name: str, applications: HostApplications) -> None:
         serving = applications.serving if applications.is_serving else None
@@ -189,7 +214,12 @@ def _copy_folder(source: Path, destination: Path) -> None:
     """Make a folder equal to another, which may not exist."""
     shutil.rmtree(destination, ignore_errors=True)
     if source.exists():
-        shutil.copytree(source, destination)
+        shutil.copytree(source, destination, symlinks=True, copy_function=_copy_regular_file)
+
+
+def _copy_regular_file(source: str, destination: str) -> None:
+    if Path(source).is_file():  # A program may have made a socket or a named pipe.
+        shutil.copy2(source, destination)
 
 
 class HostApplications(Applications):

@@ -13,9 +13,10 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import ContextVar, copy_context
+from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from http.client import HTTPConnection
+from pathlib import Path
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
@@ -23,12 +24,20 @@ from weakref import WeakKeyDictionary
 import trio
 from trio.testing import memory_stream_pair
 
+from meshd.client.aio import async_mesh_on
 from meshd.client.connection import CHUNK_BYTES
 from meshd.client.machine import CallCancelled, ClientMachine
+from meshd.client.mesh import mesh_on
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.drivers.programs.application_world import WorldApplications
+from sim.drivers.programs.asyncio_loop import ProgramLoop
 from sim.drivers.programs.host_context import LONG_POLL_S
+from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram
+from sim.drivers.programs.simulated_run import OWN_THREAD, THREAD_OWNERS, SimulatedRun
+from sim.drivers.programs.standard_library import changes_for
+from sim.drivers.programs.wait_hooks import WAIT_HOOKS
+from sim.drivers.programs.worker_threads import current_worker
 from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
 from sim.scenario.errors import ScenarioError, Unsupported
@@ -67,10 +76,18 @@ class SimulatedMachine(ClientMachine):
     def __init__(self, shared: WorldApplications, host: Host, advance: Advance) -> None:
         self.name = host.name
         self._shared = shared
+        self._host = host
         self._advance = advance
+        self._folder = shared.program_data_of(host) / "clients"
         self._began_at = shared.world.now
         self._rng = random_stream(shared.world.seed, host.name, "client")
         self._failure: Exception | None = None
+
+    def new_run(self, program: NodeProgram) -> SimulatedRun:
+        """Return a run of a program on this computer, which has not started yet."""
+        self._shared.replacements.use(WAIT_HOOKS, *changes_for(program))
+        client = mesh_on(self) if program.style == "plain" else async_mesh_on(self)
+        return SimulatedRun(program, self._shared.loop, self._host, client)
 
     def monotonic(self) -> float:
         return (self._shared.world.now - self._began_at) / SECOND
@@ -80,6 +97,10 @@ class SimulatedMachine(ClientMachine):
 
     def random_id(self) -> str:
         return self._rng.randbytes(8).hex()
+
+    def folder(self, home: Path | None) -> Path:
+        self._folder.mkdir(parents=True, exist_ok=True)
+        return self._folder
 
     def connection(self, answer_s: float | None) -> HTTPConnection:
         return _MemoryConnection(_MemorySocket(self, answer_s))
@@ -105,16 +126,13 @@ class SimulatedMachine(ClientMachine):
         return Unsupported(error.message) if error.code == "unsupported-action" else error
 
     async def run_blocking(self, call: Callable[[], T]) -> T:
-        if _is_in_asyncio():
-            raise Unsupported(
-                "asyncio cannot run in simulated time: write the program with anyio or trio, and "
-                "start it with `spawn`"
-            )
         if not self._is_in_simulation():
             raise Unsupported(
                 f"the `AsyncMesh` of the simulated node {self.name} works only in a program that "
                 "`spawn` has started: elsewhere, use the simulation's `client`"
             )
+        if isinstance(loop := asyncio._get_running_loop(), ProgramLoop):
+            return await loop.start_in_trio(partial(self.run_blocking, call))
         await trio.lowlevel.checkpoint()
         return await _LockstepCall().run(call)
 
@@ -122,18 +140,25 @@ class SimulatedMachine(ClientMachine):
         """Block while a trio function runs in the simulation, and return its result.
 
         Raises:
-            Unsupported: If a blocking client is used in a spawned program or in a second thread.
+            Unsupported: If a blocking client is used on a program's loop or in a second thread.
         """
         if call := _current_call.get():
             return call.wait(task)
+        run = CURRENT_RUN.get()
+        if (worker := current_worker()) and run and run.program.node == self.name:
+            return worker.wait(task)
         if self._is_in_simulation():
             raise Unsupported(
                 "a blocking `Mesh` would stop the simulation from inside: a spawned program may "
                 "only use the `AsyncMesh` that it gets"
             )
         thread = threading.current_thread()
+        if owner := THREAD_OWNERS.get(thread):
+            raise owner.refuse(OWN_THREAD)
         if _client_threads.setdefault(self._shared, thread) is not thread:
-            self.require_threads("calling clients from several threads", "`spawn` async functions")
+            self.require_threads(
+                "calling clients from several threads", "`spawn` a program for each"
+            )
         self.raise_if_stopped()
         try:
             result = self._advance(partial(_captured, task))
@@ -152,7 +177,8 @@ class SimulatedMachine(ClientMachine):
             advice = f'start it with the simulation\'s start("{self.name}")'
             raise MeshError("no-daemon", f"the simulated node {self.name} is not running; {advice}")
         ours, theirs = memory_stream_pair()
-        applications.nursery.start_soon(applications.serve, theirs)
+        # A task inherits its context, and with it the clock of the program that calls.
+        Context().run(applications.nursery.start_soon, applications.serve, theirs)
         return ours
 
     def close_stream(self, stream: trio.abc.Stream) -> None:
@@ -164,12 +190,6 @@ class SimulatedMachine(ClientMachine):
         with suppress(RuntimeError):
             return trio.lowlevel.current_clock() is self._shared.loop
         return False
-
-
-def _is_in_asyncio() -> bool:
-    with suppress(RuntimeError):
-        return asyncio.current_task() is not None
-    return False
 
 
 class _LockstepCall:
@@ -187,7 +207,7 @@ class _LockstepCall:
         work = partial(copy_context().run, self._perform, call, result)
         thread = threading.Thread(target=work, name="simulated client", daemon=True)
         try:
-            thread.start()
+            Context().run(thread.start)  # It is not a thread of the program's own.
             while task := self._tasks.get():
                 self._results.put(await _captured(task))
         finally:

@@ -9,22 +9,24 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import outcome
 import trio
-from trio.testing import active_thread_count  # type: ignore[attr-defined]
 
 from protocols.types import SECOND, Instant
 from sim.drivers.clocks import SimClock
+from sim.drivers.programs.real_waits import RealWait, RealWaits
 from sim.engine.simulator import Simulator
 
 
 class GuestLoop(SimClock):
     """A deterministic trio run whose clock is the time of a `Simulator`.
 
-    Its tasks must not use sockets. A thread can have only one trio run at a time, so
-    `close` must be called. An exception of a task is raised from the simulator's `run_until`.
+    A task that waits for something real must enter that in `real_waits`. A thread can have only one
+    trio run at a time, so `close` must be called. An exception of a task is raised from the
+    simulator's `run_until`.
     """
 
     _seconds_max = math.inf  # The simulator keeps the exact time, so trio's may become coarse.
@@ -39,6 +41,9 @@ class GuestLoop(SimClock):
         self._is_idle = False
         self._deadline = math.inf
         self._step_at: Instant | None = None
+        self.real_waits = RealWaits()
+        self.is_closing = False
+        """Whether the programs are being ended, so that no blocked thread is waited for."""
         self.check_interrupt: Callable[[], None] = lambda: None
         """A callback that raises `KeyboardInterrupt` if another thread has received Ctrl-C."""
 
@@ -51,7 +56,19 @@ class GuestLoop(SimClock):
             host_uses_signal_set_wakeup_fd=True,
             clock=self,
         )
+        self.thread = self.real_waits.active_thread = threading.current_thread()
+        self.token = trio.lowlevel.current_trio_token()
+        self._calls_from_threads = self.token._reentry_queue  # type: ignore[attr-defined]
         self.run_until_idle()
+
+    @property
+    def now(self) -> Instant:
+        return self._simulator.now
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Have the loop call a function in its present or next step. Any thread may ask."""
+        with suppress(trio.RunFinishedError):
+            self._calls_from_threads.run_sync_soon(function)
 
     async def _main(self) -> None:
         async with trio.open_nursery() as self._nursery:
@@ -83,7 +100,7 @@ class GuestLoop(SimClock):
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Note that no task can run before `deadline`. Return 0, so that trio never blocks."""
-        self._is_idle = deadline > self.current_time() and not active_thread_count()
+        self._is_idle = deadline > self.current_time()
         self._deadline = deadline
         return 0.0
 
@@ -96,6 +113,14 @@ class GuestLoop(SimClock):
         )
         thread.start()
         thread.join(self.patience_s)
+
+        def poll() -> bool:
+            if not (is_alive := thread.is_alive()):
+                self.real_waits.close(wait)
+            return is_alive
+
+        if thread.is_alive():
+            self.real_waits.open.append(wait := RealWait(poll, lambda: ""))
 
     def _deadline_at(self) -> Instant:
         # After 48 days a float's error reaches a nanosecond, and no timer may fire early.
@@ -119,16 +144,30 @@ class GuestLoop(SimClock):
             self._schedule_step(self._deadline_at())
 
     def run_until_idle(self) -> None:
-        """Run tasks at the current time until all of them are waiting."""
+        """Run tasks at the current time until all of them wait for simulated time to pass."""
+        self._run_tasks()
+        while self.real_waits.open and self.is_running:
+            is_held = self.real_waits.poll()
+            self._polled = True
+            self._run_tasks()  # trio polls its descriptors at the end of a batch,
+            self._run_tasks()  # and wakes their tasks in the next.
+            if is_held:
+                self.real_waits.hold(is_idle=self._polled)
+            elif self._polled:
+                return
+
+    def _run_tasks(self) -> None:
         self._is_idle = False
-        while self._tick is not None and not self._is_idle:
+        while self._tick is not None and (not self._is_idle or self._calls_from_threads.size()):
             self.check_interrupt()
             tick = self._tick
             self._tick = None
+            self._is_idle = False
             tick()
-        if self._tick is None:
+        if self._tick is None and (result := self._result):
+            self._result = None
             try:
-                self._result.unwrap()
+                result.unwrap()
             except BaseExceptionGroup as group:
                 raise _first_leaf(group) from None
 

@@ -22,6 +22,9 @@ GRACE_S = 0.25
 PATIENCE_S = 1.5
 """Real time after which a program that cannot be interrupted is left behind."""
 
+CANCELLATIONS_MAX = 100
+"""Number of cancellations that a thread or task may swallow before it is left behind."""
+
 POLL_S = 0.01
 """Interval between attempts to interrupt a program."""
 
@@ -40,17 +43,23 @@ def interrupt_until(done: Future[Any], thread: threading.Thread) -> bool:
     ident = thread.ident or 0
     while not done.done() and monotonic() < deadline:
         if _is_in_program(sys._current_frames().get(ident)):
-            interrupt = ctypes.py_object(ProgramInterrupt)
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), interrupt)
+            interrupt_thread(thread)
         wait([done], POLL_S)
     return done.done()
+
+
+def interrupt_thread(thread: threading.Thread) -> None:
+    """Raise `ProgramInterrupt` in a thread, as soon as it runs Python's bytecode."""
+    if thread.is_alive():
+        interrupt = ctypes.py_object(ProgramInterrupt)
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), interrupt)
 
 
 def warn_of_stuck_program() -> None:
     """Warn that a simulation has been closed although a program's thread is still running."""
     message = (
-        "a spawned program does not end, so its thread is left behind: replace blocking calls "
-        "such as time.sleep with `await`, and do not catch BaseException"
+        "a spawned program does not end, so its thread is left behind: make no blocking calls on "
+        "an event loop, and do not catch BaseException"
     )
     warnings.warn(message, RuntimeWarning, stacklevel=2)
 

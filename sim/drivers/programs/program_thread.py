@@ -10,7 +10,8 @@ from contextlib import suppress
 import trio
 
 from sim.drivers.programs.interrupts import POLL_S, interrupt_until
-from sim.drivers.programs.node_programs import CLEANUP_S, NodeProgram, NodePrograms
+from sim.drivers.programs.node_programs import CLEANUP_S, NodePrograms
+from sim.drivers.programs.program_run import ProgramRun
 
 
 class ProgramThread:
@@ -31,11 +32,11 @@ class ProgramThread:
         self.is_stuck = False
         """Whether `stop` has given up on a program."""
 
-    def add(self, program: NodeProgram, *, is_up: bool) -> None:
+    def add(self, name: str, new_run: Callable[[], ProgramRun], *, is_up: bool) -> None:
         """Run a program at each start of its daemon, and now if the daemon is up."""
         if self._thread.ident is None:
             self._thread.start()
-        self._soon(lambda: self._programs.add(program, is_up=is_up))
+        self._soon(lambda: self._programs.add(name, new_run, is_up=is_up))
 
     def on_started(self, name: str) -> None:
         """Start the programs of a daemon that has started."""

@@ -14,12 +14,14 @@ from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
+from time import perf_counter_ns
 from typing import Any, NoReturn
 
 import trio
 
-from meshd.client import AsyncMesh, Mesh
+from meshd.client import Mesh
 from meshd.client.machine import ClientMachine
 from meshd.client.mesh import mesh_on
 from meshd.daemon.up import first_error
@@ -28,8 +30,11 @@ from protocols.types import MILLISECOND, SECOND, Instant
 from sim.drivers.daemons.real_options import RealTimeOptions
 from sim.drivers.daemons.real_time import RealMesh, open_mesh
 from sim.drivers.programs.interrupts import warn_of_stuck_program
-from sim.drivers.programs.node_programs import NodeProgram
+from sim.drivers.programs.program_run import NodeProgram
 from sim.drivers.programs.program_thread import ProgramThread
+from sim.drivers.programs.real_time_run import RealTimeRun
+from sim.drivers.programs.replacements import ReplacementsInUse
+from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.scripts.scenario_runner import calling_line
 from sim.drivers.scripts.stepped_run import SteppedRun, take_errors
 from sim.drivers.scripts.stepping import check_outside_program
@@ -103,11 +108,22 @@ class RealRun(SteppedRun):
     def client_of(self, name: str) -> Mesh:
         return mesh_on(_CallerMachine(), self.mesh.homes / home_name(name))
 
-    def async_client_of(self, name: str) -> AsyncMesh:
-        return AsyncMesh(self.mesh.homes / home_name(name))
+    async def _add_program(self, program: NodeProgram) -> None:
+        name = program.node
+        speed = self.mesh.clock.speed
+        if speed != 1 and not program.has_real_clock:
+            self.warn("a program's time.time follows `speed`, but its sleeps and timeouts do not")
+        began_at = self.mesh.now
+        began_ns = perf_counter_ns()
 
-    def _add_program(self, program: NodeProgram) -> None:
-        self.stepper.programs.add(program, is_up=self.mesh.is_up(program.node))
+        def times() -> tuple[Instant, Instant]:
+            """Extrapolate, because the mission clock would itself read the program's clock."""
+            now = began_at + round((perf_counter_ns() - began_ns) * speed)
+            return now, self.mesh.local_time(name, now)
+
+        self.stepper.replacements.use(*changes_for(program))
+        new_run = partial(RealTimeRun, program, self.mesh.homes / home_name(name), times)
+        self.stepper.programs.add(name, new_run, is_up=self.mesh.is_up(name))
 
     def _on_program_error(self, error: BaseException) -> None:
         self.stepper.raise_soon(error)
@@ -155,6 +171,7 @@ class ControllerThread:
         self, scenario: Scenario, topology: Topology, seed: int, options: RealTimeOptions
     ) -> None:
         self._cleanup = ExitStack()
+        self.replacements = self._cleanup.enter_context(ReplacementsInUse())
         self.logs = options.logs or Path(
             self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="meshd-logs-"))
         )

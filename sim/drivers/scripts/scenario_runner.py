@@ -357,6 +357,7 @@ class ScenarioRunner:
             results=tuple(recorder.results),
             client_jobs=client_jobs,
             client_letters=tuple(map(copy, recorder.client_letters.values())),
+            program_log=recorder.program_log.records(),
             broken=(*outcome.broken, *self.failed_claims),
             claims=self.held_claims.total() + len(self.failed_claims),
             claims_held=dict(self.held_claims),

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Generic, TypeVar
 
+from meshd.base.program_styles import is_async
 from sim.drivers.scripts.stepped_run import SteppedRun
 from sim.scenario.errors import ScenarioError
 from sim.scenario.times import TimeSpan, span_ns
@@ -64,14 +65,19 @@ class Spawned(Generic[T]):
         return f"<Spawned, returned on {len(self._results)} of {len(self.nodes)} nodes>"
 
 
-def check_spawn(nodes: tuple[str, ...], program: object) -> None:
-    """Raise `ScenarioError` unless the program is an async function, for a fit number of nodes."""
+def check_spawn(nodes: tuple[str, ...], program: object, library: object) -> None:
+    """Raise `ScenarioError` unless the arguments of `spawn` describe a program that can run."""
     if not 1 <= len(nodes) <= SPAWNED_NODES_MAX:
         advice = f"select from 1 to {SPAWNED_NODES_MAX:,}"
         raise ScenarioError(f"`spawn` was given {len(nodes):,} nodes: {advice}")
-    forms = (program, inspect.unwrap(program), type(program).__call__) if callable(program) else ()
-    if not any(map(inspect.iscoroutinefunction, forms)):
+    yields = inspect.isgeneratorfunction(program) or inspect.isasyncgenfunction(program)
+    if yields or not callable(program):
         raise ScenarioError(
-            f"{program!r} is not an async function: define `async def program(client, *args)`, "
-            "and pass it without calling it, as in spawn(nodes, program, *args)"
+            f"{program!r} is not a program: define `program(client, *args)` with `def` or "
+            "`async def` and without `yield`, and pass it without calling it, as in "
+            "spawn(nodes, program, *args)"
         )
+    if library not in (None, "asyncio", "trio"):
+        raise ScenarioError(f'`library` is "asyncio" or "trio", not {reprlib.repr(library)}')
+    if library and not is_async(program):
+        raise ScenarioError(f"{program!r} is a plain function, so leave out `library`")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
@@ -20,6 +21,7 @@ from sim.drivers.scripts.experiment_mesh import ExperimentMesh
 from sim.drivers.scripts.scenario_runner import ScenarioRunner, TimeCallback
 from sim.drivers.scripts.stepping import Stepper, check_outside_program
 from sim.engine.identity import forget_signatures
+from sim.engine.random_streams import random_stream
 from sim.invariants.checker import Violation
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import Action, ApplicationAction
@@ -31,9 +33,10 @@ from sim.scenario.topology import Topology
 
 if TYPE_CHECKING:
     from meshd import client
+    from meshd.base.program_styles import Style
     from sim.drivers.programs.application_world import WorldApplications
     from sim.drivers.programs.client_bridge import SimulatedMachine
-    from sim.drivers.programs.node_programs import NodeProgram
+    from sim.drivers.programs.program_run import NodeProgram
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
 
@@ -70,17 +73,14 @@ class SteppedRun(ScenarioRunner, ABC):
         self.is_finished = False
         self.failure = ""
         """The exception that has left the nodes in the middle of an event, or "" if none has."""
+        self._programs_on: Counter[str] = Counter()
 
     @abstractmethod
     def client_of(self, name: str) -> client.Mesh:
         """Return a blocking client of a node."""
 
     @abstractmethod
-    def async_client_of(self, name: str) -> client.AsyncMesh:
-        """Return a client for a program beside a node."""
-
-    @abstractmethod
-    def _add_program(self, program: NodeProgram) -> None:
+    async def _add_program(self, program: NodeProgram) -> None:
         """Run a program whenever its node is up. This is called in the mesh's thread."""
 
     @abstractmethod
@@ -93,15 +93,18 @@ class SteppedRun(ScenarioRunner, ABC):
     def spawn(
         self,
         name: str,
-        program: Callable[..., Awaitable[T]],
+        program: Callable[..., Any],
         arguments: tuple[object, ...],
         results: dict[str, T],
+        *,
+        style: Style,
+        has_real_clock: bool,
     ) -> None:
         """Run a program beside a node, and store each value that it returns in `results`."""
-        from sim.drivers.programs.node_programs import NodeProgram  # Most runs do not need trio.
+        from sim.drivers.programs.program_run import NodeProgram  # Most runs do not need trio.
 
-        function = partial(program, self.async_client_of(name), *arguments)
-        title = getattr(function.func, "__name__", type(program).__name__)
+        title = getattr(partial(program).func, "__name__", type(program).__name__)
+        self._programs_on[name] += 1
 
         def on_result(value: T) -> None:
             results[name] = value
@@ -111,7 +114,19 @@ class SteppedRun(ScenarioRunner, ABC):
             error.add_note(f"In the program {title} on {name} {self.time_and_seed()}.")
             self._on_program_error(error)
 
-        self.change(partial(self._add_program, NodeProgram(name, function, on_result, on_error)))
+        spawned = NodeProgram(
+            node=name,
+            title=title,
+            function=lambda client: program(client, *arguments),
+            style=style,
+            seeds=random_stream(self.mesh.seed, name, "program", self._programs_on[name]),
+            log=self.mesh.recorder.program_log,
+            on_result=on_result,
+            on_error=on_error,
+            on_warning=self.warn,
+            has_real_clock=has_real_clock,
+        )
+        self.change(partial(self._add_program, spawned))
 
     def time_and_seed(self) -> str:
         """Return a phrase for error messages, such as "at 1.5 s, with seed 7"."""
@@ -217,11 +232,6 @@ class HeapRun(SteppedRun):
 
         return mesh_on(self.change(partial(self._machine_of, name)))
 
-    def async_client_of(self, name: str) -> client.AsyncMesh:
-        from meshd.client.aio import async_mesh_on
-
-        return async_mesh_on(self.change(partial(self._machine_of, name)))
-
     @property
     def _applications(self) -> WorldApplications:
         return self.mesh.add_applications()
@@ -235,6 +245,7 @@ class HeapRun(SteppedRun):
         if not self._machines:
             applications.loop.check_interrupt = self.stepper.check_interrupt
             self.stepper.has_programs = applications.spawned.is_any_running
+            self.stepper.on_long_call = applications.report_standstill
             self.stepper.on_close.callback(self._raise_unseen)
             self.stepper.on_close.callback(self._stop_programs)
         if name not in self._machines:
@@ -279,9 +290,11 @@ class HeapRun(SteppedRun):
                 "raise `duration`, or limit the wait"
             )
 
-    def _add_program(self, program: NodeProgram) -> None:
+    async def _add_program(self, program: NodeProgram) -> None:
+        machine = await self._machine_of(program.node)
+        applications = self._applications
         is_up = self.mesh.world.hosts[program.node].node is not None
-        self._applications.spawned.add(program, is_up=is_up)
+        applications.spawned.add(program.node, partial(machine.new_run, program), is_up=is_up)
 
     def _on_program_error(self, error: BaseException) -> None:
         self._unseen.append(error)
@@ -307,6 +320,7 @@ class HeapRun(SteppedRun):
                 if programs.is_any_running():
                     world.run_while(programs.is_any_running, world.now + CLEANUP_S * SECOND)
         finally:
+            loop.is_closing = True
             programs.cancel()
             while loop.is_running and programs.is_any_running():
                 programs.cancel_cleanup()

@@ -18,6 +18,9 @@ from sim.scenario.errors import ScenarioError, Unsupported
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
 
+WATCH_S = 0.5
+"""Real interval at which a waiting caller looks whether its run makes progress."""
+
 
 class Stepper:
     """Performs the calls of one mesh, in the caller's thread until the mesh needs its own.
@@ -40,6 +43,8 @@ class Stepper:
         self._is_closed = False
         self.has_programs: Callable[[], bool] = lambda: False
         """A callback that tells whether users' programs are running, which may never yield."""
+        self.on_long_call: Callable[[], None] = lambda: None
+        """A callback for the caller's thread, which is called every `WATCH_S` during a call."""
 
     def calling_line(self) -> str:
         """Return the file name and line of the user's call that is being performed."""
@@ -131,7 +136,8 @@ class Stepper:
         future: Future[Any] = Future()
         try:
             self._calls.put((lambda: self._result_of(function), future))
-            wait([future])
+            while wait([future], WATCH_S).not_done:
+                self.on_long_call()
         except BaseException:  # Ctrl-C reaches only the main thread.
             self._interrupted = future
             self._was_interrupted = True
@@ -153,6 +159,6 @@ def check_outside_program() -> None:
     """Raise `ScenarioError` in a spawned program, which a blocking call would deadlock."""
     if IS_IN_PROGRAM.get():
         raise ScenarioError(
-            "a spawned program cannot call its `Simulation` or a blocking `Mesh`: await the "
-            "`AsyncMesh` that it is given, and return values to the caller"
+            "a spawned program cannot call its `Simulation` or another client: use the `Mesh` "
+            "or `AsyncMesh` that it is given, and return values to the caller"
         )

@@ -145,7 +145,7 @@ def test_a_client_is_refused_on_the_wrong_side_of_a_program(pair):
 
     pair.spawn("a", program)
     pair.run_for(1)
-    with pytest.raises(Unsupported, match="anyio or trio"):
+    with pytest.raises(Unsupported, match="only in a program"):
         asyncio.run(escaped[0].status())
     with pytest.raises(Unsupported, match="only in a program"):
         trio.run(escaped[0].status)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import pickle
 import signal
 import threading
@@ -200,13 +199,24 @@ def test_ctrl_c_leaves_a_blocked_program_behind(mesh, ctrl_c, monkeypatch):
     threads[0].join()
 
 
-@pytest.mark.parametrize("seconds", [0, 1])
-def test_asyncio_is_refused(mesh, seconds):
-    async def program(client):
-        await asyncio.sleep(seconds)
+@pytest.mark.long
+@both_drivers
+@pytest.mark.parametrize("library", ["asyncio", None])
+def test_ctrl_c_ends_a_busy_loop_of_the_other_styles(mesh, ctrl_c, library):
+    def compute(client):
+        threads.append(threading.current_thread())
+        ctrl_c()
+        while True:
+            sum(range(100))
 
-    with pytest.raises(Unsupported, match="use trio or anyio"):
-        mesh.spawn("b", program).wait()
+    async def program(client):
+        compute(client)
+
+    threads = []
+    with pytest.raises(KeyboardInterrupt):
+        mesh.spawn("b", program if library else compute, library=library).wait()
+    mesh.close()
+    assert not threads[0].is_alive()
 
 
 @both_drivers
@@ -236,7 +246,7 @@ def test_only_an_accepted_program_prevents_copies(mesh, monkeypatch):
         with pytest.raises(ScenarioError, match="select from 1 to 1"):
             mesh.spawn(nodes, name_after, 0)
     with pytest.raises(ScenarioError, match="async def"):
-        mesh.spawn("a", lambda client: None)
+        mesh.spawn("a", "program")
     mesh.copy().close()
     mesh.spawn("a", name_after, 0)
     with pytest.raises(ScenarioError, match="`spawn`; make another"):
