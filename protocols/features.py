@@ -138,6 +138,15 @@ V7 = "v7"
 V8 = "v8"
 """Feature of a node of release 0.8.0 or later."""
 
+V9 = "v9"
+"""Feature of a node of release 0.9.0 or later."""
+
+V9_FEATURES = frozenset({"job.resident"})
+"""The features of the job fields that release 0.9.0 added, for which `V9` stands."""
+
+SANDBOX = "sandbox."
+"""Prefix of the feature `sandbox.LEVEL`, which says how a daemon confines its commands."""
+
 FILES = "files"
 """Feature of a node that has published files, and so is asked for their list."""
 
@@ -211,13 +220,14 @@ NODE_FEATURES = (
     SKY_RULES_2,
     WORKERS_2,
     SHARD_BATCHES,
-    *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES - V5_FEATURES - V6_FEATURES),
+    *sorted(_JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES - V5_FEATURES - V6_FEATURES - V9_FEATURES),
     JOBS_3,
     V4,
     V5,
     V6,
     V7,
     V8,
+    V9,
 )
 """The features that the node code of this release supports, regardless of hardware."""
 
@@ -231,6 +241,8 @@ def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[
         listed |= V5_FEATURES
     if V6 in listed:
         listed |= V6_FEATURES
+    if V9 in listed:
+        listed |= V9_FEATURES
     return wanted - listed - JOBS_3_FEATURES if JOBS_3 in listed else wanted - listed
 
 
@@ -261,6 +273,11 @@ def _service_bit(name: str) -> int:
 def accelerators_in(features: Iterable[str]) -> list[str]:
     """Return the names of the accelerators that a node advertises among its features."""
     return [name.removeprefix(ACCELERATOR) for name in features if name.startswith(ACCELERATOR)]
+
+
+def sandbox_in(features: Iterable[str]) -> str:
+    """Return the sandbox level that a node advertises among its features, or "" for none."""
+    return next((name.removeprefix(SANDBOX) for name in features if name.startswith(SANDBOX)), "")
 
 
 class NodeMemory(NamedTuple):

@@ -104,6 +104,17 @@ from meshd.core.holds import OwnerKind as OwnerKind
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.renewals import RenewalOffered, RenewalWanted
 from meshd.core.requests import RequestAnswered, RequestMade
+from meshd.core.residents import (
+    DeleteResidentFolder,
+    EndResident,
+    ResidentCommanded,
+    ResidentEnded,
+    ResidentHeartbeat,
+    ResidentLoadChanged,
+    ResidentLogged,
+    ResidentStarted,
+    RunResident,
+)
 from meshd.core.run_queries import ReadTails, RunsWanted, TailsRead
 from meshd.core.service_calls import ServiceCalled
 from meshd.core.signals import (
@@ -180,6 +191,12 @@ Event: TypeAlias = (
     | StandingJobStopped
     | StandingJobWanted
     | StandingResultsReleased
+    | ResidentCommanded
+    | ResidentEnded
+    | ResidentHeartbeat
+    | ResidentLoadChanged
+    | ResidentLogged
+    | ResidentStarted
     | Draining
     | DrainChanged
     | AddressesChanged
@@ -231,6 +248,9 @@ Effect: TypeAlias = (
     | ZonesWanted
     | RunShard
     | StopShard
+    | DeleteResidentFolder
+    | EndResident
+    | RunResident
     | ReadTails
     | OpenBlob
     | CloseBlob

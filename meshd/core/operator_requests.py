@@ -7,6 +7,7 @@ from typing import TypeAlias
 import msgspec
 
 from meshd.core.answers import RequestResult
+from meshd.core.residents import RemoveResident, StartResident, StopResident
 from protocols.outage import OutageSchedule, PlannedOutage
 from protocols.types import Cid, Duration, NodeId
 
@@ -132,6 +133,9 @@ OperatorRequest: TypeAlias = (
     | StopStanding
     | ReleaseStanding
     | RemoveStanding
+    | StartResident
+    | StopResident
+    | RemoveResident
     | StartService
     | AskService
     | StopService

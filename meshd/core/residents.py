@@ -1,0 +1,163 @@
+"""The effects, events, requests and views of resident programs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import msgspec
+
+from meshd.core.effects import RunShard
+from protocols.jobspec import JobSpec, ResidentSpec
+from protocols.types import Duration, NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class RunResident:
+    """A request to start the process of a resident program, which holds no slot.
+
+    The driver reports `ResidentStarted` once the process runs, and exactly one `ResidentEnded`.
+    """
+
+    program: str
+    """The key of the program's folder and user. Updates keep it, and no namesake shares it."""
+    name: str
+    version: int
+    settings: ResidentSpec
+    shard: RunShard
+    """The command with its files, options and limits, in the form that workers take."""
+
+    @property
+    def run(self) -> str:
+        """The id by which later events and `EndResident` refer to this process."""
+        return self.shard.run
+
+
+@dataclass(frozen=True, slots=True)
+class EndResident:
+    """A request to send a process SIGTERM, and SIGKILL after `STOP_GRACE_S`.
+
+    The driver ignores it for a run that is unknown, or that is already being ended.
+    """
+
+    run: str
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteResidentFolder:
+    """A request to delete the folder of a program whose process has ended, if it has a folder."""
+
+    program: str
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentStarted:
+    """A report that a program's files are prepared, and that its process runs."""
+
+    run: str
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentLogged:
+    """A piece of text that a resident program has written to standard output or error."""
+
+    run: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentHeartbeat:
+    """A program's sign of life, which resets its watchdog."""
+
+    run: str
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentEnded:
+    """A report that a program's process has ended, or could not be started."""
+
+    run: str
+    message: str = ""
+    """The reason in one line, such as an exception, or "" if the program has just returned."""
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentLoadChanged:
+    """A report of how much computing all resident programs on this node are doing."""
+
+    slots: float
+    """Their recent CPU time per unit of time."""
+
+
+class StartResident(msgspec.Struct, frozen=True, tag="StartResident"):
+    """A request to start a resident program, or to update one that this node has started."""
+
+    name: str
+    spec: bytes
+    """A `protocols.jobspec.JobSpec` of one command with the key `resident`, as msgpack."""
+    nodes: tuple[NodeId, ...]
+    """The nodes that are to run it. An update also goes to the program's present nodes."""
+    on: tuple[str, ...] = ()
+    """The names and patterns that the user gave for `nodes`. An update adds to the stored ones."""
+    updates: bool = False
+    canaries: tuple[NodeId, ...] = ()
+    """The nodes that must prove the version first. By default, an update chooses one."""
+
+
+class StopResident(msgspec.Struct, frozen=True, tag="StopResident"):
+    """A request to stop a program: everywhere if this node has started it, and otherwise here."""
+
+    name: str
+    here: bool = False
+    """Whether only the copy on this node is meant, even if this node has started a namesake."""
+
+
+class RemoveResident(msgspec.Struct, frozen=True, tag="RemoveResident"):
+    """A request to delete a stopped program with its folders, in the scope of `StopResident`."""
+
+    name: str
+    here: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentCommanded:
+    """A user's request about a resident program, which has passed all checks."""
+
+    request: StartResident | StopResident | RemoveResident
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentNodeView:
+    """The state of a resident program on one node, as of that node's latest report."""
+
+    node: NodeId
+    state: str
+    """A state such as "proving" or "rolled-back", or the code with which the node refuses."""
+    version: int
+    """The version that the node runs or has last run, or 0 if it has none."""
+    restarts: int
+    error: str
+    """The program's last failure, or "" if it has had none."""
+    log: str
+    sandbox: str
+    """The node's sandbox level, or "" if it is unknown or the node is simulated."""
+    age_ns: Duration | None
+    """The age of the report, or None if there has been none."""
+    is_canary: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentView:
+    """A resident program that this node has started, or that it runs for another node."""
+
+    name: str
+    origin: NodeId
+    """The node that has started the program. If that is another, `nodes` lists only this one."""
+    version: int
+    """The latest version that was ordered."""
+    spec: JobSpec | None
+    """That version's job, or None if this node knows the version only from reports."""
+    on: tuple[str, ...]
+    is_stopped: bool
+    nodes: tuple[ResidentNodeView, ...]
+    is_removed: bool = False
+    """Whether the program is listed only until its nodes have confirmed its removal."""
