@@ -1,4 +1,4 @@
-"""The tables that describe a mesh of named members, in a scenario and for `meshd local up`."""
+"""The tables that describe a mesh, both in a scenario and for `meshd local up`."""
 
 from __future__ import annotations
 
@@ -21,6 +21,9 @@ TransferMemory: TypeAlias = Annotated[int, Meta(ge=TRANSFER_MEMORY_MB, le=TRANSF
 Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
 Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
+
+DEFAULT_EPOCH = "2026-01-01T12:00:00Z"
+"""The mission time at which a scenario without the key `epoch` starts."""
 
 _SETTING_OF_KEY = {"memory_mb": "memory", "speed": "compute_speed", "labels": "label"}
 """The daemon's setting for each key of `Hardware` whose name differs from it."""
@@ -62,6 +65,24 @@ class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     labels: Labels | UnsetType = UNSET
     """The labels by which a job or a service can select these nodes."""
     transfer_memory_mb: TransferMemory | UnsetType = UNSET
+
+
+class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The `[subset]` table, which selects the satellites of a constellation that run a daemon.
+
+    It takes every `every`-th of the satellites that match `satellites`, up to `count_max`.
+    """
+
+    satellites: NodeSelector = "*"
+    """The names or patterns of the satellites to select from."""
+    every: Annotated[int, Meta(ge=1)] = 1
+    """The stride: 2 takes every second satellite that matches."""
+    count_max: Annotated[int, Meta(ge=1)] = 1_000_000
+    """Maximum number of satellites that are selected."""
+
+    def thin_out(self, matches: tuple[str, ...]) -> tuple[str, ...]:
+        """Apply `every` and `count_max` to the names that match `satellites`."""
+        return matches[:: self.every][: self.count_max]
 
 
 def daemon_settings(hardware: Hardware) -> dict[str, Any]:

@@ -8,8 +8,9 @@ import shlex
 import shutil
 import signal
 import sysconfig
+import time
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -26,7 +27,7 @@ from meshd.host.adapters.terminal import (
     print_warning,
     working,
 )
-from meshd.local.layout import LOCAL_NODES_MAX, TopologyName, read_layout
+from meshd.local.layout import LOCAL_NODES_MAX, LOCAL_SPEED_MAX, TopologyName, read_layout
 from meshd.local.links import LocalLink
 from meshd.local.logs import merged_logs
 from meshd.local.mesh import LocalMesh, changing, creating, remove_mesh
@@ -55,8 +56,8 @@ CountOrFile = Annotated[
     str | None,
     typer.Argument(
         metavar="COUNT|FILE",
-        help=f"Number of daemons, from 1 to {LOCAL_NODES_MAX}, or a scenario file with members, "
-        "cables and hardware. Default: 3, or the mesh that exists.",
+        help=f"Number of daemons, from 1 to {LOCAL_NODES_MAX}, or a scenario file with members "
+        "and cables, or with orbits. Default: 3, or the mesh that exists.",
     ),
 ]
 TopologyFlag = Annotated[
@@ -65,6 +66,14 @@ TopologyFlag = Annotated[
         "--topology",
         help="Links between the daemons. The centre of a star is node-1, and a grid is filled row "
         "by row. Default: each daemon links to the four before it.",
+    ),
+]
+Speed = Annotated[
+    float | None,
+    typer.Option(
+        "--speed",
+        help="Mission seconds per real second for a scenario with orbits, at most "
+        f"{LOCAL_SPEED_MAX}. Default: 1, or the speed of the mesh that exists.",
     ),
 ]
 OneEnd = Annotated[str, typer.Argument(metavar="NODE", help="Name of one end of the link.")]
@@ -84,6 +93,7 @@ def up(
     slots: Slots = None,
     home: ParentHome = None,
     json: Json = False,
+    speed: Speed = None,
 ) -> None:
     """Start linked daemons on this machine that accept commands.
 
@@ -92,7 +102,9 @@ def up(
     again starts the daemons that have stopped, and adds any new daemons and links.
 
     Of a scenario file, the mesh uses members, cables, hardware, and the hardware keys in [node].
-    Every other key gets a warning, or an error if it looks like a misspelling.
+    With a constellation or a catalog, each satellite and station gets a daemon, links follow the
+    contact plan, and the clock starts at the scenario's epoch. Commands then use the first station.
+    Every unused key gets a warning, or an error if it looks like a misspelling.
 
     Example: meshd local up 4 --topology ring
     """
@@ -108,15 +120,28 @@ def up(
             raise InputError("usage", f"{message}; in a file, write cables and hardware instead")
         layout = read_layout(Path(size), print_warning)
     with creating(_folder(home)) as existing:
-        mesh = existing.grow(layout or existing.layout.resized(count, topology), slots, launch)
+        layout = layout or existing.layout.resized(count, topology)
+        layout = layout.with_clock(existing.layout.clock, speed, time.time_ns())
+        mesh = existing.grow(layout, slots, launch)
         nodes = [daemon.client.get("/v1/id") for daemon in mesh.daemons]
     if json:
-        print_json({"folder": str(mesh.folder), "nodes": nodes})
+        print_json({"folder": str(mesh.folder), "nodes": nodes, "clock": _clock(mesh)})
     else:
         rows = [(node["name"], node["pid"], node["id"], node["home"]) for node in nodes]
         print_table(("NAME", "PROCESS", "ID", "HOME"), rows, "")
+        _print_clock(mesh)
         print_status("", *_instructions(mesh.folder, len(nodes), home))
     print_warning("every user of this machine can join this mesh and run commands as your user")
+
+
+def _clock(mesh: LocalMesh) -> dict[str, Any] | None:
+    return mesh.layout.clock.view(time.time_ns()) if mesh.layout.clock else None
+
+
+def _print_clock(mesh: LocalMesh) -> None:
+    if clock := _clock(mesh):
+        reading = f"The mission time is {clock['time']}, at speed {clock['speed']:g}."
+        print_status("", f"{reading} To list the passes: meshd links")
 
 
 def _instructions(folder: Path, count: int, home: Path | None) -> list[str]:
@@ -166,12 +191,15 @@ def ls(home: ParentHome = None, json: Json = False) -> None:
     mesh = LocalMesh.from_folder(_folder(home))
     nodes, links = mesh.view()
     if json:
-        print_json({"folder": str(mesh.folder), "nodes": nodes, "links": links})
+        print_json(
+            {"folder": str(mesh.folder), "nodes": nodes, "links": links, "clock": _clock(mesh)}
+        )
         return
     rows = [(n["name"], n["state"], n["pid"], " ".join(n["addresses"]) or None) for n in nodes]
     print_table(("NAME", "STATE", "PROCESS", "ADDRESS"), rows, "no nodes")
     print_line("")
     print_table(("LINK", "STATE", "DELAY", "RATE", "FAULT"), list(map(_row, links)), "no links")
+    _print_clock(mesh)
 
 
 def _row(link: LocalLink) -> list[object]:

@@ -1,4 +1,4 @@
-"""The members, cables and hardware of a local mesh, from a named topology or a scenario file."""
+"""The members, links, hardware and clock of a local mesh, from a topology or a scenario file."""
 
 from __future__ import annotations
 
@@ -17,14 +17,20 @@ from meshd.base.intake.key_faults import SYNONYMS, TYPO_LIKENESS, KeyFault, dott
 from meshd.base.mesh_tables import Cable, Hardware, daemon_settings
 from meshd.base.names import fold, matching_nodes, nearest, not_found
 from meshd.base.units import parse_duration
+from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.laboratory_folder import check_shape
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.config import check_settings
+from meshd.local.fleet import SIMULATED_LINK_KEYS, FleetNodeKeys, FleetTables, site_settings
+from meshd.orbits.sky.timescale import format_time, parse_time
 from protocols.errors import InputError, MeshError
-from protocols.types import Duration
+from protocols.types import Duration, Instant
 
 LOCAL_NODES_MAX = 32
 """Maximum number of daemons in a local mesh. Each is a process that uses up to 100 MB."""
+
+LOCAL_SPEED_MAX = 100
+"""Maximum speed of a local mesh's clock, at which a pass in low orbit lasts a few real seconds."""
 
 DEFAULT_COUNT = 3
 """Number of daemons in a new mesh for which no count is given."""
@@ -39,6 +45,24 @@ _NODE_KEYS = [key for key in Hardware.__struct_fields__ if key not in ("nodes", 
 """The keys of a scenario's `[node]` table on which a local mesh acts."""
 
 
+class LocalClock(msgspec.Struct, frozen=True):
+    """The mission clock that the daemons of a fleet share. It also runs while they are stopped."""
+
+    epoch: Instant
+    """The mission time at the real time `anchor`."""
+    anchor: Instant = 0
+    speed: float = 1.0
+
+    def flags(self) -> dict[str, Any]:
+        """Return the settings that give a daemon this clock. A daemon does not save them."""
+        return {"epoch": format_epoch(self.epoch, self.anchor), "speed": self.speed}
+
+    def view(self, real: Instant) -> dict[str, Any]:
+        """Return the mission time at a real time, together with the daemons' settings."""
+        now = self.epoch + round((real - self.anchor) * self.speed)
+        return {"time": format_time(now), **self.flags()}
+
+
 class LocalLayout(msgspec.Struct, frozen=True):
     """The daemons and links that a local mesh should have."""
 
@@ -48,6 +72,8 @@ class LocalLayout(msgspec.Struct, frozen=True):
     """The daemon settings that a file gives to each member. It is empty without a file."""
     topology: TopologyName | None = None
     """The named topology, or None for the default one and for a file."""
+    clock: LocalClock | None = None
+    """The clock of a fleet with orbits. Any other mesh has none, and runs in real time."""
 
     @classmethod
     def from_topology(cls, count: int, topology: TopologyName | None = None) -> LocalLayout:
@@ -68,6 +94,26 @@ class LocalLayout(msgspec.Struct, frozen=True):
         count = count or max(len(self.members), DEFAULT_COUNT)
         return self.from_topology(count, topology or self.topology)
 
+    def with_clock(
+        self, running: LocalClock | None, speed: float | None, real: Instant
+    ) -> LocalLayout:
+        """Return the layout with a clock that continues `running`, or else starts at `real`.
+
+        Raises:
+            InputError: "usage" if a speed is out of range, or is given for a mesh without orbits.
+        """
+        if speed is not None and not 0 < speed <= LOCAL_SPEED_MAX:
+            message = f"--speed must be above 0 and at most {LOCAL_SPEED_MAX}, not {speed:g}"
+            raise InputError("usage", message)
+        if self.clock is None:
+            if speed is not None:
+                message = "--speed needs a scenario file with a constellation or a catalog"
+                raise InputError("usage", message)
+            return self
+        running = running or LocalClock(self.clock.epoch, real)
+        clock = LocalClock(self.clock.epoch, running.anchor, speed or running.speed)
+        return msgspec.structs.replace(self, clock=clock)
+
     def conflict_with(self, wanted: LocalLayout) -> str:
         """Return why this mesh cannot become another by adding nodes and cables, or ""."""
         if len(wanted.members) < len(self.members):
@@ -79,7 +125,9 @@ class LocalLayout(msgspec.Struct, frozen=True):
                 return f"has a link between {' and '.join(cable.between)} that would change"
         for name in self.members:
             if self.settings.get(name, {}) != wanted.settings.get(name, {}):
-                return f"has other hardware at {name}"
+                return f"has other {'orbits or hardware' if self.clock else 'hardware'} at {name}"
+        if self.clock and self.clock != wanted.clock:
+            return f"has run from {format_time(self.clock.epoch)} at --speed {self.clock.speed:g}"
         return ""
 
 
@@ -107,7 +155,7 @@ def shape_of(cable: Cable) -> tuple[Duration, float | None, float | None]:
 
 
 class _Tables(msgspec.Struct, frozen=True):
-    """The keys of a scenario on which a local mesh acts."""
+    """The keys of a scenario on which a local mesh acts, apart from those of `FleetTables`."""
 
     members: Annotated[tuple[str, ...], Meta(min_length=1, max_length=LOCAL_NODES_MAX)]
     node: Hardware
@@ -117,26 +165,63 @@ class _Tables(msgspec.Struct, frozen=True):
 
 
 def read_layout(path: Path, warn: Callable[[str], None]) -> LocalLayout:
-    """Read the members, cables and hardware of a scenario file, and warn of each other key.
+    """Read the nodes, links and hardware of a scenario file, and warn of each other key.
 
     Raises:
         InputError: "bad-scenario" with one line for each mistake.
     """
     try:
         document = _used_part(parse_toml(read_user_settings(path), str(path)), warn)
+        sites: dict[str, dict[str, Any]] = {}
+        clock = None
+        if "members" not in document.data:
+            sites, clock = _read_fleet(document, path.absolute().parent, warn)
+            document = _with_members(document, list(sites))
         tables = document.convert(_Tables)
         faults: list[KeyFault] = []
         _check_members(tables, faults)
         _check_cables(tables, faults)
-        settings = _settings(tables, faults)
+        settings = _settings(tables, sites, faults)
         document.check(faults)
     except DocumentError as error:
         raise InputError("bad-scenario", str(error)) from None
-    return LocalLayout(tables.members, tables.cables, settings)
+    return LocalLayout(tables.members, tables.cables, settings, clock=clock)
+
+
+def _read_fleet(
+    document: ParsedDocument, folder: Path, warn: Callable[[str], None]
+) -> tuple[dict[str, dict[str, Any]], LocalClock]:
+    """Return the settings of each site of a scenario with orbits, and its unstarted clock."""
+    fleet = document.convert(FleetTables)
+    faults: list[KeyFault] = []
+    with _collect(faults, "epoch"):
+        start = parse_time(fleet.epoch)
+    document.check(faults)
+    try:
+        sites = site_settings(fleet, folder, start, warn)
+    except MeshError as error:
+        raise DocumentError(document.located(None, error.message)) from None
+    if len(sites) > LOCAL_NODES_MAX:
+        message = (
+            f"the fleet has {len(sites):,} satellites and stations, but a local mesh runs at most "
+            f"{LOCAL_NODES_MAX} daemons; choose fewer satellites with [subset]"
+        )
+        raise DocumentError(document.located(None, message))
+    for path in (f"link.{key}" for key in fleet.link if key.endswith("_bps")):
+        message = f"a local mesh plans with `{path}`, but does not slow its links to that rate"
+        warn(document.located(document.line(path), message))
+    return sites, LocalClock(start)
+
+
+def _with_members(document: ParsedDocument, names: list[str]) -> ParsedDocument:
+    """Return a fleet's document with its sites as members, and only hardware in `[node]`."""
+    node = document.data["node"]
+    hardware = {key: node[key] for key in node if key in Hardware.__struct_fields__}
+    return replace(document, data=document.data | {"members": names, "node": hardware})
 
 
 def _used_part(document: ParsedDocument, warn: Callable[[str], None]) -> ParsedDocument:
-    """Return a document with only the keys of `_Tables`, and warn of each key that is dropped."""
+    """Return a document with only the keys that take effect, and warn of each other key."""
     misspelt: list[KeyFault] = []
 
     def keep(table: dict[str, Any], used: list[str], prefix: str) -> dict[str, Any]:
@@ -152,12 +237,23 @@ def _used_part(document: ParsedDocument, warn: Callable[[str], None]) -> ParsedD
                     warn(document.located(document.line(path), message))
         return {key: value for key, value in table.items() if key in used}
 
-    data = keep(document.data, list(_Tables.__struct_fields__), "")
+    keys = list(_Tables.__struct_fields__)
+    node_keys = list(_NODE_KEYS)
+    if "members" not in document.data:
+        keys.remove("cables")
+        keys += FleetTables.__struct_fields__
+        node_keys += FleetNodeKeys.__struct_fields__
+    data = keep(document.data, keys, "")
     if isinstance(node := data.get("node", {}), dict):
-        data["node"] = keep(node, _NODE_KEYS, "node.") | {"nodes": "*"}
+        data["node"] = keep(node, node_keys, "node.") | {"nodes": "*"}
+    if isinstance(link := data.get("link"), dict):
+        data["link"] = keep(link, [key for key in link if key not in SIMULATED_LINK_KEYS], "link.")
     document.check(misspelt)
-    if "members" not in data:
-        message = 'a local mesh needs the names of its nodes, such as members = ["a", "b"]'
+    if not ("members" in data or data.get("constellation") or data.get("catalog")):
+        message = (
+            'a local mesh needs the names of its nodes, such as members = ["a", "b"], '
+            "or a constellation or a catalog"
+        )
         raise DocumentError(document.located(None, message))
     return replace(document, data=data)
 
@@ -198,8 +294,13 @@ def _check_cables(tables: _Tables, faults: list[KeyFault]) -> None:
                 check_shape(delay_ns, rate_bps)
 
 
-def _settings(tables: _Tables, faults: list[KeyFault]) -> dict[str, dict[str, Any]]:
-    """Return each member's daemon settings. A later table overrides an earlier one."""
+def _settings(
+    tables: _Tables, sites: dict[str, dict[str, Any]], faults: list[KeyFault]
+) -> dict[str, dict[str, Any]]:
+    """Return each member's daemon settings. A later table overrides an earlier one.
+
+    The settings of a fleet's `sites` come between `[node]` and `[[hardware]]`.
+    """
     settings: dict[str, dict[str, Any]] = {name: {} for name in tables.members}
     hardware = {f"hardware[{index}]": table for index, table in enumerate(tables.hardware)}
     for where, table in {"node": tables.node, **hardware}.items():
@@ -213,4 +314,7 @@ def _settings(tables: _Tables, faults: list[KeyFault]) -> dict[str, dict[str, An
                 tables.members, [nodes] if isinstance(nodes, str) else nodes
             ):
                 settings[name] |= given
+        if table is tables.node:
+            for name, site in sites.items():
+                settings[name] |= site
     return settings

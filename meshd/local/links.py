@@ -139,6 +139,26 @@ class LocalLinks:
         pairs = [(a, b) for a, b in usable if wanted & {(a, ids[b]), (b, ids[a])}]
         self._connect(pairs, skips_revoked=True)
 
+    def introduce(self, names: Collection[str]) -> list[str]:
+        """Link new members of a fleet briefly, and return those that could not be linked.
+
+        A contact plan has no addresses, so the daemons must learn them by gossip. A bootstrap link
+        would stay open until a satellite's first pass, and thus hide the gap before it.
+        """
+        if not names or len(self._daemons) == 1:
+            return []
+        hub = min(self.identities, key=lambda name: name in names)  # An old member knows the rest.
+        others = [name for name in names if name != hub]
+        pairs = self._usable((name, hub) for name in others)
+        ids = self.ids()
+        try:
+            self._connect(pairs)
+        finally:
+            for name, _ in pairs:
+                with suppress(NotFound):  # Its dial has failed.
+                    self._daemons[name].client.post("/v1/disconnect", node=ids[hub])
+        return [name for name in names if not any(name in pair for pair in pairs)]
+
     def _pairs_at(self, names: Collection[str]) -> list[NodePair]:
         return [cable.between for cable in self._cables if set(cable.between) & set(names)]
 

@@ -115,14 +115,14 @@ class LocalMesh:
                     "usage", f"the local mesh runs with other --slots; {REMOVAL_ADVICE}"
                 )
         groups = connected_groups(layout.members, (cable.between for cable in layout.cables))
-        if len(groups) > 1:
+        if len(groups) > 1 and not layout.clock:
             print_warning(f"no cables lead from {groups[0][0]} to {groups[1][0]}")
         write_atomically(self.folder / LAYOUT, msgspec.json.encode(layout))
         mesh = LocalMesh(self.folder, layout)
         mesh._launch(mesh.daemons, launch, slots)
         with working("linking the daemons"):
             links = mesh.links
-            links.register(layout.members)
+            mesh._register(links, layout.members)
             for a, b in links.open(layout.members):
                 print_warning(f"the link between {a} and {b} stays cut until: meshd local heal")
         return mesh
@@ -133,7 +133,7 @@ class LocalMesh:
         started = self._launch(daemons, launch)
         with working("linking the daemons"):
             links = self.links
-            for a, b in links.open(links.register(daemon.name for daemon in daemons)):
+            for a, b in links.open(self._register(links, [daemon.name for daemon in daemons])):
                 advice = "once it is not cut and both run, open it with: meshd local up"
                 print_warning(f"the link between {a} and {b} cannot be set up now; {advice}")
             links.reopen(started)
@@ -152,6 +152,15 @@ class LocalMesh:
                 self.links.reopen(names)
         return names
 
+    def _register(self, links: LocalLinks, required: Sequence[str]) -> list[str]:
+        """Register the members, introduce the new ones of a fleet, and return the new ones."""
+        new = links.register(required)
+        if self.layout.clock:
+            for name in links.introduce(new):
+                advice = "once its links are not cut and another daemon runs, use: meshd connect"
+                print_warning(f"{name} knows no other member of the fleet; {advice}")
+        return new
+
     def _launch(
         self, daemons: Sequence[LocalDaemon], launch: Launch, slots: int | None = None
     ) -> list[str]:
@@ -166,6 +175,7 @@ class LocalMesh:
             flags[daemon.home] = {
                 **{key: value for key, value in hardware.items() if key not in saved},
                 **({"slots": slots} if slots else {}),
+                **(self.layout.clock.flags() if self.layout.clock else {}),
                 "name": daemon.name,
                 "allow_command": True,
                 "listen": ["127.0.0.1:0"],
