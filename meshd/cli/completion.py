@@ -62,6 +62,10 @@ def complete_service(context: typer.Context) -> list[str]:
     return _plain(_column(context, "/v1/services", "service"))
 
 
+def complete_resident(context: typer.Context) -> list[str]:
+    return _plain(_column(context, "/v1/residents", "name"))
+
+
 def complete_model(context: typer.Context) -> list[str]:
     return _plain(_column(context, "/v1/served", "name"))
 

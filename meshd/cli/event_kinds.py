@@ -19,8 +19,8 @@ _NAMES = """
     model-cancelled model-moved model-taken-over name-conflict node-cleared node-gone node-left
     node-suspected not-exposed outputs-removed outputs-superseded outputs-withdrawn packet-arrived
     packet-dropped packet-lost plan record-from-future renewal-delivered request-failed
-    request-refused result-unfetched results-evicted results-expired revoked row-set-aside
-    service-answered service-committed
+    request-refused resident-failed resident-rolled-back resident-state result-unfetched
+    results-evicted results-expired revoked row-set-aside service-answered service-committed
     service-exists service-stopped services-full sky-fetch-failed sky-mismatch
     sky-not-followed sky-rules sky-versions-dropped sky-versions-full standing-ended
     standing-expired standing-full standing-reset standing-result standing-result-lost

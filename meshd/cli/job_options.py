@@ -312,7 +312,7 @@ class ProgramOptions:
         seconds = parse_seconds(time_limit)
         return {
             "files": self.file or [],
-            "env": dict(map(_variable, self.env or ())),
+            "env": dict(map(parse_variable, self.env or ())),
             "limits": _limits(seconds, self.memory, self.output_size) | {"cores": self.cores},
         }
 
@@ -487,7 +487,7 @@ def _region(place: str | None, radius_km: float | None) -> dict[str, Any]:
     return {} if place is None else {"region": {"place": place, **radius}}
 
 
-def _variable(text: str) -> tuple[str, str]:
+def parse_variable(text: str) -> tuple[str, str]:
     """Parse an `--env` value into a name and a value; a bare NAME takes its local value."""
     name, has_value, value = text.partition("=")
     if not has_value and name not in os.environ:

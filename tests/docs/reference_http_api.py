@@ -71,7 +71,7 @@ PATH_PARAMETERS = {
     "number": "The letter's number in the mailbox.",
     "node": "Id of the node.",
     "service": "Name or address of the service.",
-    "name": "Name of the standing job.",
+    "name": "Name of the standing job or resident program.",
     "invitation": "Public id of the invitation, as in the `Join` message.",
 }
 """Descriptions of the parameters in URL paths, which belong to no record and have no docstring."""

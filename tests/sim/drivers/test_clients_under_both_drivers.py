@@ -240,6 +240,55 @@ async def test_a_standing_job_takes_each_file(a, name, folder):
     await a.stop_standing(name)
 
 
+RESIDENT = """
+import os
+
+async def main(client):
+    print("version", os.environ["VERSION"], flush=True)
+    await client.send("a", str(await client.heartbeat()).encode(), port=os.environ["PORT"])
+    async for _ in client.receive(os.environ["PORT"]):
+        pass
+"""
+
+
+@covers(
+    "start_resident",
+    "update_resident",
+    "resident",
+    "residents",
+    "resident_logs",
+    "heartbeat",
+    "stop_resident",
+    "remove_resident",
+)
+async def test_a_resident_program_is_started_updated_and_removed(a, name, folder):
+    async def reach(status: str) -> None:
+        for _ in range(600):
+            if (summary := await a.resident(name))["status"] == status:
+                return
+            await a.read("silence", wait_s=0.1)
+        pytest.fail(f"it is not {status}: {summary}")
+
+    (folder / "onboard.py").write_text(RESIDENT)
+    options = {"files": ["onboard.py"], "folder": folder, "healthy_after_s": 1, "warn": pytest.fail}
+    for version, order in enumerate((a.start_resident, a.update_resident), 1):
+        env = {"VERSION": str(version), "PORT": name}
+        assert (await order(name, "onboard:main", on="b*", env=env, **options))[
+            "version"
+        ] == version
+        (letter,) = await a.read(name, wait_s=60)
+        assert (letter.name, letter.body) == ("b", b"True")
+        await a.take(letter)
+        await reach("running")
+    assert await a.heartbeat() is False
+    await a.stop_resident(name)
+    await reach("stopped")
+    assert "version 2" in (await a.resident_logs(name, "b"))[0]["log"]
+    assert name in [row["name"] for row in await a.residents()]
+    await a.remove_resident(name)
+    assert name not in [row["name"] for row in await a.residents() if row["status"] != "removing"]
+
+
 @covers("start_service", "ask_service", "service", "services", "stop_service")
 async def test_a_service_keeps_its_state(a, name, folder):
     script = "read sum; for each; do sum=$((sum + each)); done; echo $((sum))"

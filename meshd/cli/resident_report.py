@@ -1,0 +1,177 @@
+"""The tables and sentences in which the `meshd resident` commands describe a program."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from meshd.base.names import some_names
+from meshd.base.units import spell_duration
+from meshd.cli.output import Columns, format_count, print_fields, print_records
+from meshd.cli.problems import describe_problem, format_age
+from meshd.host.adapters.terminal import print_json, print_line, print_status
+from protocols.types import SECOND
+
+_EXPLANATIONS = {
+    "ordered": "version {version} is not confirmed yet, which takes a contact",
+    "backoff": "the program has failed and will be restarted; see: meshd resident logs {name}",
+    "rolled-back": "version {version} kept failing, so the last proven version runs; see: meshd "
+    "resident logs {name}",
+    "stopping": "the stop is not confirmed yet, so the program may still run",
+    "stopped-locally": "stopped on the node itself; `meshd resident rm {name} --here` there "
+    "deletes its folder, and lets the next update start it",
+    "removing": "the removal is not confirmed yet, which takes a contact",
+    "missing": "the node has lost the program; send it with: meshd resident update {name}",
+    "kind-not-allowed": "refused, because the daemon there runs without --allow-command",
+    "foreign-operator": "refused, because the node belongs to another operator",
+    "resident-exists": "refused, because another program there has this name",
+    "resident-full": "refused, because the node has its maximum number of programs; remove one",
+    "store-full": "no room for the program's files; see `meshd disk` there",
+    "holder-gone": "has left or has been declared dead, so the report may be out of date",
+    "certificate-revoked": "the certificate was revoked, so no order or report gets through",
+}
+"""The explanation of each state or code of a node that calls for patience or action."""
+
+
+def print_rollout(summary: dict[str, Any], json: bool) -> None:
+    """Say where a version that has just been ordered goes, and how well it is confined there."""
+    if json:
+        return print_json(summary)
+    name = summary["name"]
+    nodes = summary["nodes"]
+    held = sum(node["state"] == "held" for node in nodes)
+    first = [node["node_name"] for node in nodes if node["canary"] or not held]
+    print_status(f"version {summary['version']} of {name} is on its way to {some_names(first)}")
+    if held:
+        time = _duration(summary["healthy_after_s"])
+        others = format_count(held, "more node")
+        print_status(f"{others} will get it once it has run there for {time} without a failure")
+    print_status(f"sandbox: {_sandbox(nodes)}", f"follow it with: meshd resident show {name}")
+
+
+def print_listing(rows: list[dict[str, Any]]) -> None:
+    """Print a row for each `ResidentSummary`, and below them errors and nodes that lack one."""
+    columns: Columns = {
+        "NAME": "name",
+        "STATUS": "status",
+        "VERSION": "version",
+        "STARTED BY": "origin_name",
+        "RESTARTS": lambda row: sum(node["restarts"] for node in row["nodes"]),
+        "OLDEST REPORT": _oldest_report,
+        "NODES": _state_counts,
+    }
+    print_records(rows, columns, "no resident programs; start one with: meshd resident run")
+    for row in rows:
+        failing = [node for node in row["nodes"] if node["state"] in ("backoff", "rolled-back")]
+        for node in failing[:1]:
+            print_line(f"{row['name']} on {node['node_name']}: last error: {node['error']}")
+        if row["missing"]:
+            print_line(f"{row['name']} on {_missing_note(row['missing'])}")
+
+
+def print_summary(summary: dict[str, Any]) -> None:
+    """Print a `ResidentSummary`: its settings, a row for each node, and what needs attention."""
+    unknown = "known only from its nodes' reports; an update sends it anew"
+    fields = {
+        "name": summary["name"],
+        "status": summary["status"],
+        "version": summary["version"],
+        "program": summary["program"] or unknown,
+        "started by": "" if summary["started_here"] else summary["origin_name"],
+        "ports": ", ".join(summary["ports"]),
+        "healthy after": _duration(summary["healthy_after_s"]),
+        "watchdog": _duration(summary["watchdog_s"]),
+        "sandbox": _sandbox(summary["nodes"]),
+    }
+    print_fields([(label, value) for label, value in fields.items() if value])
+    columns: Columns = {
+        "NODE": "node_name",
+        "STATE": lambda node: node["state"] + " (canary)" * node["canary"],
+        "VERSION": "version",
+        "RESTARTS": "restarts",
+        "SANDBOX": "sandbox",
+        "REPORTED": lambda node: _age(node["age_s"]),
+    }
+    print_line("")
+    print_records(summary["nodes"], columns, "no nodes")
+    if notes := list(_notes(summary)):
+        print_line("", *notes)
+
+
+def print_logs(rows: list[dict[str, Any]], missing: list[str]) -> None:
+    """Print `ResidentLog` records. Each line begins with its node, so that it can be filtered."""
+    for row in rows:
+        name = row["node_name"]
+        version = f"version {row['version']}" if row["version"] else "no version"
+        restarts = format_count(row["restarts"], "restart")
+        print_line(f"{name}: {row['state']}, {version}, {restarts}, reported {_age(row['age_s'])}")
+        print_line(*(f"{name} | {line}" for line in row["log"].splitlines()))
+        if row["error"]:
+            print_line(f"{name}: last error: {row['error']}")
+    if missing:
+        print_line(_missing_note(missing))
+
+
+def _notes(summary: dict[str, Any]) -> Iterator[str]:
+    """Yield each explanation, error and problem once, with the nodes to which it applies."""
+    explanations = {state: text.format_map(summary) for state, text in _EXPLANATIONS.items()}
+    explanations["held"] = _why_held(summary)
+    names_by_note = defaultdict(list)
+    for node in summary["nodes"]:
+        notes = (
+            explanations.get(node["state"]),
+            explanations.get(node["code"]),
+            node["error"] and f"last error: {node['error']}",
+            *map(describe_problem, node["problems"]),
+        )
+        for note in dict.fromkeys(filter(None, notes)):
+            names_by_note[note].append(node["node_name"])
+    for note, names in names_by_note.items():
+        yield f"{some_names(names, 5)}: {note}"
+    if summary["missing"]:
+        yield _missing_note(summary["missing"])
+
+
+def _why_held(summary: dict[str, Any]) -> str:
+    version = f"version {summary['version']}"
+    canaries = [node for node in summary["nodes"] if node["canary"] and node["state"] != "running"]
+    if any(node["state"] == "rolled-back" for node in canaries):
+        command = f"meshd resident update {summary['name']}"
+        return f"will not get {version}, which a canary has rejected; send a fix with: {command}"
+    names = some_names([node["node_name"] for node in canaries], 5) or "the canary"
+    advice = "to replace a silent canary, repeat the update with another --canary"
+    return f"waiting for {names} to prove {version}; {advice}"
+
+
+def _missing_note(names: list[str]) -> str:
+    return f"{some_names(names)}: not installed, although --on matches; the next update adds it"
+
+
+def _sandbox(nodes: list[dict[str, Any]]) -> str:
+    counts = Counter(node["sandbox"] or "unknown" for node in nodes)
+    levels = (f"{level} on {format_count(count, 'node')}" for level, count in counts.most_common())
+    text = ", ".join(levels if len(counts) > 1 else counts)
+    if counts.keys() <= {"strict"}:
+        return text
+    return f"{text} (only `meshd up --sandbox strict` confines a program fully)"
+
+
+def _state_counts(summary: dict[str, Any]) -> str:
+    counts = Counter(node["code"] or node["state"] for node in summary["nodes"])
+    return ", ".join(f"{count} {state}" for state, count in counts.most_common())
+
+
+def _oldest_report(summary: dict[str, Any]) -> str:
+    ages = [node["age_s"] for node in summary["nodes"] if node["age_s"] is not None]
+    return _age(max(ages, default=None))
+
+
+def _age(age_s: float | None) -> str:
+    return "never" if age_s is None else f"{format_age(age_s)} ago"
+
+
+def _duration(seconds: float | None) -> str:
+    if seconds is None:
+        return ""
+    return spell_duration(round(seconds * SECOND)) if seconds else "0s"

@@ -1,0 +1,164 @@
+"""Validates one version of a resident program, and builds its specification and blobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Any, TypeAlias, TypedDict
+
+from msgspec.structs import replace
+
+from meshd.base.intake.documents import ParsedDocument
+from meshd.base.names import did_you_mean
+from meshd.base.python_version import python_version
+from meshd.client.connection import Client
+from meshd.client.executor_options import with_python_memory
+from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.entry_point import check_entry_point
+from meshd.host.jobfiles.named_files import collect_files
+from meshd.host.jobfiles.read import ParsedJob, check_job
+from meshd.host.jobfiles.schema import Job, StrPath, StrPaths
+from meshd.host.jobfiles.separate_files import separate_files
+from protocols.bounds import DEADLINE_S_MAX
+from protocols.errors import InputError
+
+Program: TypeAlias = str | Sequence[str] | None
+"""A function as "MODULE:FUNCTION", a command as a list, or None for an image's own command."""
+
+_JOB_KEYS = ("files", "env", "image", "user", "entrypoint", "shm_mb", "network")
+"""The options that are keys of a job file too."""
+
+_LIMIT_OF_OPTION = {"memory_mb": "memory_mb", "folder_mb": "scratch_mb"}
+"""The key in a job's `limits` that each option sets."""
+
+
+class ResidentOptions(TypedDict, total=False):
+    """The settings of one version of a resident program, as `Mesh.start_resident` lists them."""
+
+    files: StrPaths
+    folder: StrPath | None
+    requirements: Sequence[str]
+    env: Mapping[str, str]
+    ports: Sequence[str]
+    healthy_after_s: float | None
+    watchdog_s: float | None
+    memory_mb: int | None
+    folder_mb: int | None
+    image: StrPath | None
+    user: str | int | None
+    entrypoint: str | Sequence[str] | None
+    shm_mb: int | None
+    network: str
+
+
+def build_resident(
+    client: Client,
+    name: str,
+    program: Program,
+    nodes: Sequence[str],
+    options: Mapping[str, Any],
+    warn: Callable[[str], None],
+) -> BuiltJob:
+    """Build a version of a program from `ResidentOptions`, for some names or patterns of nodes.
+
+    Raises:
+        InputError: "usage", "bad-job", "bad-job-file", "missing-file" or "bad-requirement".
+    """
+    _check_usage(program, options)
+    given = {key: value for key, value in options.items() if value is not None}
+    settings = _settings(given)
+    if given.get("image"):
+        client.machine.require_installation("image")
+    parsed = _parse(name, program, given)
+    entries, faults = collect_files(parsed.folder, parsed.job.file_names)
+    if faults:
+        raise InputError("unreadable-file", f"the program's files have just changed: {faults[0]}")
+    requirements = given.get("requirements", ())
+    if isinstance(program, str):
+        settings["function"] = program
+        warnings = check_entry_point(
+            program, parsed.folder, entries, has_requirements=bool(requirements)
+        )
+    else:  # With requirements, the node supplies a "python" that this machine need not have.
+        warnings = [] if requirements else parsed.warnings
+    for warning in warnings:
+        warn(warning)
+    job = build(ParsedJob(replace(parsed.job, files=()), parsed.folder))
+    job.spec["files"] = separate_files(parsed.folder, entries.values(), job.blobs)
+    if job.blobs.parts:
+        job.spec["parts"] = job.blobs.parts
+    if requirements:
+        _add_wheels(client, job, requirements, nodes, warn)
+    job.spec["resident"] = settings
+    return job
+
+
+def as_names(names: Iterable[str]) -> list[str]:
+    """Return names as a list. A string is one name, and not a sequence of letters."""
+    return [names] if isinstance(names, str) else list(names)
+
+
+def _check_usage(program: object, options: Mapping[str, Any]) -> None:
+    known = ResidentOptions.__annotations__
+    for key in options:
+        if key not in known:
+            message = f"a resident program has no option {key!r}{did_you_mean(key, known)}"
+            raise InputError("usage", message)
+    if not isinstance(program, Sequence | None):
+        message = "name the function as \"MODULE:FUNCTION\", and send its module with 'files'"
+        raise InputError("usage", message)
+    if options.get("image"):
+        if isinstance(program, str) or options.get("requirements"):
+            message = "'image' runs a command, and takes neither a function nor 'requirements'"
+            raise InputError("usage", message)
+    elif not program:
+        raise InputError("usage", "give a MODULE:FUNCTION, a command or an 'image'")
+    elif options.get("requirements") and not isinstance(program, str) and program[0] != "python":
+        message = "'requirements' needs a function, or a command that starts with \"python\""
+        raise InputError("usage", message)
+
+
+def _settings(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the ports and times of a `ResidentSpec`."""
+    times = {key: options[key] for key in ("healthy_after_s", "watchdog_s") if key in options}
+    for key, seconds in times.items():
+        if not isinstance(seconds, int | float) or not 0 <= seconds <= DEADLINE_S_MAX:
+            message = f"{key!r} takes 0 to {DEADLINE_S_MAX:,.0f} seconds, not {seconds!r}"
+            raise InputError("usage", message)
+    return {"ports": as_names(options.get("ports", ())), **times}
+
+
+def _parse(name: str, program: Program, options: Mapping[str, Any]) -> ParsedJob:
+    """Validate a program as a job. A node replaces the command of a function with its launcher."""
+    command = ("python",) if isinstance(program, str) else tuple(program or ())
+    keys = {key: options[key] for key in _JOB_KEYS if key in options}
+    document = Job(kind="command", command=command, **keys).to_document()
+    limits = {key: options[option] for option, key in _LIMIT_OF_OPTION.items() if option in options}
+    is_python = isinstance(program, str) or options.get("requirements")
+    document["limits"] = with_python_memory(limits) if is_python else limits
+    folder = Path(options.get("folder") or Path.cwd())
+    return check_job(ParsedDocument(document), folder, "the job", name)
+
+
+def _add_wheels(
+    client: Client,
+    job: BuiltJob,
+    requirements: Iterable[str],
+    nodes: Sequence[str],
+    warn: Callable[[str], None],
+) -> None:
+    """Add the wheels for the platforms of some nodes, unless a simulation has them installed."""
+    from meshd.client.requirements import add_requirements
+    from meshd.host.dependencies.resolve import check_requirements
+
+    wanted = check_requirements(requirements)
+    if client.machine.has_installed(wanted):
+        return
+    known = [row["name"] for row in client.get("/v1/nodes")]
+    named = [text for text in nodes if "*" not in text]
+    named += [name for name in known if any(fnmatchcase(name, text) for text in nodes)]
+    placement = job.spec["placement"]
+    job.spec.update(python=python_version(), placement=placement | {"nodes": named})
+    add_requirements(client, job, wanted, may_wait=True, warn=warn)
+    job.spec["placement"] = placement

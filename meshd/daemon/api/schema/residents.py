@@ -1,0 +1,148 @@
+"""Records of the control API for resident programs, which keep running beside some nodes."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from meshd.daemon.api.schema.base import JsonObject, NonEmpty, Request
+from meshd.daemon.api.schema.health import NodeProblem
+
+ResidentStatus: TypeAlias = Literal[
+    "starting", "updating", "running", "degraded", "rolled-back", "stopping", "stopped", "removing"
+]
+"""The state of a resident program on all of its nodes, in one word."""
+
+
+class StartResidentRequest(Request, frozen=True):
+    """A program to keep running beside some nodes."""
+
+    name: str
+    """Name of the program: 1 to 24 of a-z, 0-9 and `-`."""
+    nodes: Annotated[list[NonEmpty], Meta(min_length=1)]
+    """Names, sites or ids of the nodes that run it. A `*` matches any part of a known name."""
+    spec: JsonObject
+    """A `JobSpec` of one command, whose blobs are stored on this daemon. Its key `resident` may
+    hold `function`, `ports`, `healthy_after_s` and `watchdog_s`.
+    """
+
+
+class UpdateResidentRequest(Request, frozen=True):
+    """A new version of a resident program."""
+
+    spec: JsonObject
+    """The whole program with all of its settings, as in the request that starts one."""
+    nodes: tuple[NonEmpty, ...] = ()
+    """Names or patterns of further nodes. The earlier patterns are matched again in any case."""
+    canaries: tuple[NonEmpty, ...] = ()
+    """Names or patterns of the nodes that must prove the version before the others get it. The
+    default is the running node with the earliest contact.
+    """
+
+
+class EndResidentRequest(Request, frozen=True):
+    """The scope of a request to stop or remove a resident program."""
+
+    here: bool = False
+    """Whether only this node's copy is meant. That is always so if another node has started it."""
+
+
+class ResidentLogsRequest(Request, frozen=True):
+    """Query for the logs of a resident program."""
+
+    node: NonEmpty | None = None
+    """Name or pattern of the only nodes whose logs are wanted."""
+
+
+class ResidentNode(msgspec.Struct):
+    """The state of a resident program on one node, as of that node's latest report."""
+
+    node: str
+    """The node's id."""
+    node_name: str
+    """The node's name."""
+    state: str
+    """`held`, `ordered`, `fetching`, `proving`, `running`, `backoff`, `rolled-back`, `stopping`,
+    `stopped`, `stopped-locally`, `removing` or `missing`, or the error code of a refusal.
+    """
+    version: int | None
+    """The version that the node runs or has last run; null if it has none."""
+    canary: bool
+    """Whether the node must prove the latest version before the others get it."""
+    restarts: int
+    """Number of times that the node has restarted the program."""
+    error: str
+    """The program's last failure on the node; empty if it has had none."""
+    sandbox: str | None
+    """The sandbox level in force: `strict`, `basic` or `off`. Null if unknown, or simulated."""
+    age_s: float | None
+    """Age of the report in seconds; null if there has been none."""
+    code: str
+    """`holder-gone` or `certificate-revoked` if the node cannot report, and otherwise empty."""
+    problems: list[NodeProblem]
+    """The node's problems, as far as this daemon knows them, each with the age of its report."""
+
+
+class ResidentSummary(msgspec.Struct):
+    """A resident program that this daemon has started, or that it runs for another node."""
+
+    name: str
+    """The program's name."""
+    status: ResidentStatus
+    """`running` once every node has proven the latest version. `rolled-back` if a node has rejected
+    it, and `degraded` if a node does not run it for another reason than a rollout.
+    """
+    version: int
+    """The latest version that was ordered, counted from 1."""
+    program: str | None
+    """The function or command; null if this daemon knows the version only from reports."""
+    ports: list[str]
+    """The ports whose letters it may read; empty if `program` is null."""
+    healthy_after_s: float | None
+    """Run time that proves the version on a node; null if `program` is null."""
+    watchdog_s: float | None
+    """Longest allowed time between two heartbeats; null if it has no watchdog."""
+    origin: str
+    """Id of the node that has started the program."""
+    origin_name: str
+    """Name of that node."""
+    started_here: bool
+    """Whether that is this node. If not, `nodes` lists only this node."""
+    on: list[str]
+    """The names and patterns with which its nodes were chosen."""
+    nodes: list[ResidentNode]
+    """The nodes that are to run it, sorted by name."""
+    missing: list[str]
+    """Names of the nodes that match `on` but lack the program. The next update includes them."""
+    warnings: list[str] = []
+    """Warnings for the user. Only the answer to a change has any."""
+
+
+class ResidentLog(msgspec.Struct):
+    """The end of a resident program's log on one node, as of that node's latest report."""
+
+    node: str
+    """The node's id."""
+    node_name: str
+    """The node's name."""
+    state: str
+    """The program's state on the node, as in `ResidentNode`."""
+    version: int | None
+    """The version that the node runs or has last run; null if it has none."""
+    restarts: int
+    """Number of times that the node has restarted the program."""
+    error: str
+    """The program's last failure, which a rollback keeps; empty if it has had none."""
+    age_s: float | None
+    """Age of the report in seconds; null if there has been none."""
+    log: str
+    """The last 4,000 characters of the program's standard output and error."""
+
+
+class HeartbeatAnswer(msgspec.Struct):
+    """The answer to a program's heartbeat."""
+
+    resident: bool
+    """Whether the caller is a resident program. Any other caller has no watchdog to reset."""

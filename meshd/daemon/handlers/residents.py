@@ -1,0 +1,289 @@
+"""API handlers for resident programs, which keep running beside some nodes."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+import msgspec
+from msgspec.structs import replace
+
+from meshd.base.names import some_names
+from meshd.core.answers import RequestResult
+from meshd.core.residents import (
+    RemoveResident,
+    ResidentHeartbeat,
+    ResidentNodeView,
+    ResidentView,
+    StartResident,
+    StopResident,
+)
+from meshd.daemon.access.decision import current_principal
+from meshd.daemon.access.work import RequestedWork
+from meshd.daemon.api.schema import JsonObject
+from meshd.daemon.api.schema.residents import (
+    EndResidentRequest,
+    HeartbeatAnswer,
+    ResidentLog,
+    ResidentLogsRequest,
+    ResidentNode,
+    ResidentStatus,
+    ResidentSummary,
+    StartResidentRequest,
+    UpdateResidentRequest,
+)
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.job_admission import parse_spec, reclaim_blobs
+from meshd.daemon.handlers.standing import absence_code, matching_nodes
+from meshd.daemon.health import node_problems
+from protocols.errors import MeshError, NotFound
+from protocols.jobspec import JobSpec, ResidentSpec
+from protocols.types import SECOND, NodeId
+
+_ROLLOUT_STATES = frozenset({"held", "ordered", "fetching", "proving"})
+"""The states of a node that is on its way to running the latest version."""
+
+_STOPPED_STATES = frozenset({"stopped", "stopped-locally"})
+"""The states of a node that has confirmed a stop."""
+
+
+class ResidentsApi:
+    """The handlers for `/v1/residents` and `/v1/heartbeat`."""
+
+    def __init__(self, context: DaemonContext) -> None:
+        self._context = context
+        self._names = context.names
+
+    def all(self) -> list[ResidentSummary]:
+        """List the programs that this daemon has started, and then those it runs for others."""
+        return [self._summary(view) for view in self._views()]
+
+    def get(self, name: str) -> ResidentSummary:
+        """Return the state of a resident program, and what each of its nodes has last reported."""
+        return self._summary(self._find(name))
+
+    def logs(self, name: str, request: ResidentLogsRequest) -> list[ResidentLog]:
+        """Return the end of a program's log on each node, as of that node's latest report."""
+        nodes = self._find(name).nodes
+        if request.node is not None:
+            wanted = set(matching_nodes(self._context, request.node))
+            nodes = tuple(each for each in nodes if each.node in wanted)
+            if not nodes:
+                message = f"this daemon knows of no copy of {name} on {request.node!r}"
+                raise NotFound("unknown-node", f"{message}; see: meshd resident show {name}")
+        return sorted(map(self._log, nodes), key=lambda each: each.node_name)
+
+    def work(self, request: StartResidentRequest) -> RequestedWork:
+        """Describe the work that `start` would start, which holds no slot."""
+        return RequestedWork.from_spec("", self._parse(request.spec), slots=0)
+
+    def updated_work(self, name: str, request: UpdateResidentRequest) -> RequestedWork:
+        """Describe the work that `update` would start, which holds no slot."""
+        return RequestedWork.from_spec("", self._parse(request.spec), slots=0)
+
+    async def start(self, request: StartResidentRequest) -> ResidentSummary:
+        """Start a resident program. Each node gets it at its next contact.
+
+        Raises:
+            MeshError: "bad-job" if the name or the program is invalid, "resident-exists" if the
+                name is in use, "resident-full" at a limit, or "no-candidates" if a node cannot
+                run the program.
+        """
+        spec = self._parse(request.spec)
+        data = msgspec.msgpack.encode(spec)
+        nodes = self._resolve(request.nodes)
+        body = StartResident(request.name, data, nodes, tuple(request.nodes))
+        return await self._order(body, spec)
+
+    async def update(self, name: str, request: UpdateResidentRequest) -> ResidentSummary:
+        """Send a new version to the canaries, and to the other nodes once those have proven it.
+
+        Raises:
+            MeshError: "unknown-resident", or an error of the request that starts a program.
+        """
+        view = self._find(name)
+        spec = self._parse(request.spec)
+        body = StartResident(
+            name,
+            msgspec.msgpack.encode(spec),
+            nodes=tuple(dict.fromkeys([*self._missing(view), *self._resolve(request.nodes)])),
+            on=tuple(request.nodes),
+            updates=True,
+            canaries=self._resolve(request.canaries),
+        )
+        summary = await self._order(body, spec)
+        if view.spec and (dropped := list(_dropped_settings(view.spec, spec))):
+            summary.warnings.append(
+                f"the new version drops {some_names(dropped)}; an update takes all settings "
+                "anew, so repeat it with those that should stay"
+            )
+        return summary
+
+    async def stop(self, name: str, request: EndResidentRequest) -> ResidentSummary:
+        """Stop a program on each node at its next contact, or only on this node."""
+        result = await self._context.ask(StopResident(name, request.here), RequestResult)
+        summary = self._summary(self._find(name, here=request.here))
+        return replace(summary, warnings=list(result.warnings))
+
+    async def remove(self, name: str, request: EndResidentRequest) -> ResidentSummary:
+        """Delete a stopped program with its folders, and return its last state.
+
+        Raises:
+            MeshError: "not-finished" if the program has not been told to stop.
+        """
+        summary = self._summary(self._find(name, here=request.here))
+        result = await self._context.ask(RemoveResident(name, request.here), RequestResult)
+        return replace(summary, warnings=list(result.warnings))
+
+    def heartbeat(self) -> HeartbeatAnswer:
+        """Reset the watchdog of the resident program that makes this request."""
+        program = current_principal.get().program
+        if program is not None:
+            self._context.driver.post(ResidentHeartbeat(program.run))
+        return HeartbeatAnswer(resident=program is not None)
+
+    async def _order(self, body: StartResident, spec: JobSpec) -> ResidentSummary:
+        context = self._context
+        reclaim_blobs(context, spec.cids)
+        result = await context.ask(body, RequestResult, context.facts_for(spec.cids))
+        return replace(self.get(body.name), warnings=[*result.warnings, *self._clock_warnings()])
+
+    def _clock_warnings(self) -> Iterator[str]:
+        config = self._context.config
+        if config.epoch or config.speed != 1:
+            how = "is shifted" if config.speed == 1 else f"runs at {config.speed:g} times real time"
+            yield (
+                f"the mission clock {how}: --healthy-after and --watchdog follow it, but the "
+                "program's own clock and sleeps follow its machine"
+            )
+
+    def _views(self) -> list[ResidentView]:
+        return self._context.node.residents.views(self._context.clock.now())
+
+    def _find(self, name: str, *, here: bool = False) -> ResidentView:
+        """Find a program. With `here`, a copy on this node comes before a namesake of its own."""
+        context = self._context
+        for view in self._views() if here else ():
+            if view.name == name and view.origin != context.me:
+                return view
+        return context.node.residents.find(name, context.clock.now())
+
+    def _parse(self, raw: JsonObject) -> JobSpec:
+        return parse_spec(self._context, {"resident": {}} | raw)
+
+    def _resolve(self, texts: Iterable[str]) -> tuple[NodeId, ...]:
+        """Return the nodes that some names and patterns mean. Patterns skip revoked nodes."""
+        is_revoked = self._context.node.trust.is_revoked
+        nodes = (
+            node
+            for text in texts
+            for node in matching_nodes(self._context, text)
+            if "*" not in text or not is_revoked(node)
+        )
+        return tuple(dict.fromkeys(nodes))
+
+    def _missing(self, view: ResidentView) -> list[NodeId]:
+        """Return the living nodes that match a program's names and patterns, but lack it."""
+        matches: set[NodeId] = set()
+        for text in view.on if view.origin == self._context.me else ():
+            with suppress(MeshError):  # A name may have become unknown or ambiguous.
+                matches.update(matching_nodes(self._context, text))
+        matches -= {each.node for each in view.nodes}
+        return [node for node in sorted(matches) if not absence_code(self._context, node)]
+
+    def _summary(self, view: ResidentView) -> ResidentSummary:
+        nodes = sorted(map(self._node, view.nodes), key=lambda each: each.node_name)
+        settings = view.spec.resident if view.spec else None
+        missing = [] if view.is_stopped else self._missing(view)
+        return ResidentSummary(
+            name=view.name,
+            status=_status(view, nodes),
+            version=view.version,
+            program=_program_text(view.spec) if view.spec else None,
+            ports=list(settings.ports or [view.name]) if settings else [],
+            healthy_after_s=settings.healthy_after_s if settings else None,
+            watchdog_s=(settings.watchdog_s or None) if settings else None,
+            origin=view.origin,
+            origin_name=self._names.name_of(view.origin),
+            started_here=view.origin == self._context.me,
+            on=list(view.on),
+            nodes=nodes,
+            missing=sorted(map(self._names.name_of, missing)),
+        )
+
+    def _node(self, view: ResidentNodeView) -> ResidentNode:
+        return ResidentNode(
+            node=view.node,
+            node_name=self._names.name_of(view.node),
+            state=view.state,
+            version=view.version or None,
+            canary=view.is_canary,
+            restarts=view.restarts,
+            error=view.error,
+            sandbox=view.sandbox or None,
+            age_s=_age_s(view),
+            code="" if view.state in _STOPPED_STATES else absence_code(self._context, view.node),
+            problems=node_problems(self._context, view.node),
+        )
+
+    def _log(self, view: ResidentNodeView) -> ResidentLog:
+        return ResidentLog(
+            node=view.node,
+            node_name=self._names.name_of(view.node),
+            state=view.state,
+            version=view.version or None,
+            restarts=view.restarts,
+            error=view.error,
+            age_s=_age_s(view),
+            log=view.log,
+        )
+
+
+def _age_s(view: ResidentNodeView) -> float | None:
+    return None if view.age_ns is None else view.age_ns / SECOND
+
+
+def _status(view: ResidentView, nodes: list[ResidentNode]) -> ResidentStatus:
+    """Sum up the states of a program's nodes, with the one that needs attention first."""
+    states = {each.code or each.state for each in nodes}
+    if view.is_removed:
+        return "removing"
+    if states <= _STOPPED_STATES:
+        return "stopped"
+    if view.is_stopped or states == {"stopping"}:
+        return "stopping"
+    if "rolled-back" in states:
+        return "rolled-back"
+    if states - _ROLLOUT_STATES - {"running"}:
+        return "degraded"
+    if states & _ROLLOUT_STATES:
+        return "updating" if view.version > 1 else "starting"
+    return "running"
+
+
+def _program_text(spec: JobSpec) -> str:
+    if spec.resident and spec.resident.function:
+        return spec.resident.function
+    command = shlex.join([*(spec.entrypoint or ()), *spec.shards[0].command])
+    return f"{command or 'the default command'} in an image" if spec.image else command
+
+
+def _dropped_settings(old: JobSpec, new: JobSpec) -> Iterator[str]:
+    """Name the settings of a version that its successor lacks, which may have been forgotten."""
+    default = ResidentSpec()
+    before = old.resident or default
+    after = new.resident or default
+    ports = after.ports or (new.name,)
+    yield from (f"the port {port}" for port in before.ports if port not in ports)
+    yield from (f"the variable {name}" for name in old.env or () if name not in (new.env or ()))
+    if before.healthy_after_s != after.healthy_after_s == default.healthy_after_s:
+        yield f"the proving time of {before.healthy_after_s:g} s"
+    settings = {
+        "the watchdog": (before.watchdog_s, after.watchdog_s),
+        "the requirements": (old.environments, new.environments),
+        "the memory limit": (old.limits.reservation_mb, new.limits.reservation_mb),
+        "the folder's size limit": (old.limits.scratch_mb, new.limits.scratch_mb),
+        "the private network": (old.network, new.network),
+    }
+    yield from (name for name, (had, has) in settings.items() if had and not has)

@@ -1,0 +1,108 @@
+"""Checks a MODULE:FUNCTION before it is sent, by reading its source without running it."""
+
+from __future__ import annotations
+
+import ast
+import symtable
+import sys
+from collections.abc import Collection, Iterator
+from importlib.util import decode_source, find_spec
+from pathlib import Path
+
+from meshd.base.names import did_you_mean
+from meshd.host.jobfiles.content import Content
+from protocols.errors import InputError
+
+
+def check_entry_point(
+    text: str, folder: Path, files: Collection[str], *, has_requirements: bool
+) -> list[str]:
+    """Refuse a function that could not start on any node, and return warnings about doubts.
+
+    Args:
+        text: The function, as MODULE:FUNCTION.
+        folder: The folder to which `files` are relative.
+        files: The paths of the files that are sent.
+        has_requirements: Whether the module may come from a package that is sent too.
+
+    Raises:
+        InputError: "missing-file" if the module is not sent, or "bad-job" for any other fault.
+    """
+    module, _, function = text.partition(":")
+    if path := next((each for each in _paths_of(module) if each in files), None):
+        tree = _check_source(folder, path, function)
+        return list(_unsent_imports(tree, path, folder, files))
+    meant = module.removesuffix(".py").removeprefix("./").replace("/", ".")
+    if not function.isidentifier() or not all(map(str.isidentifier, meant.split("."))):
+        advice = "write it like fire:watch, or give a command as a list of arguments"
+        raise InputError("bad-job", f"{text!r} is not of the form MODULE:FUNCTION; {advice}")
+    if meant != module:
+        raise InputError("bad-job", f"{text!r} names a file; name its module: {meant}:{function}")
+    package = module.partition(".")[0]
+    if package == "meshd":
+        return []
+    if unsent := _unsent_path(module, folder, files):
+        raise InputError("missing-file", f"{text} needs {unsent}: send it with 'files'")
+    if has_requirements:
+        return []
+    if package not in files and (package in sys.modules or find_spec(package)):
+        return [f"the module {module} is not sent along, so it must be installed on the nodes"]
+    sent = [name.removesuffix(".py").replace("/", ".") for name in files if name.endswith(".py")]
+    message = f"the module {module} is in neither 'files' nor 'requirements'"
+    raise InputError("missing-file", message + did_you_mean(module, sent))
+
+
+def _paths_of(module: str) -> tuple[str, ...]:
+    """Return the files that may hold a module, in the order in which Python looks for them."""
+    stem = module.replace(".", "/")
+    return () if "/" in module else (f"{stem}/__init__.py", f"{stem}.py")
+
+
+def _unsent_path(module: str, folder: Path, files: Collection[str]) -> str | None:
+    """Return the file or package of a module that is in the folder but is not sent."""
+    for path in _paths_of(module):
+        if path not in files and (folder / path).is_file():
+            return path.removesuffix("/__init__.py")
+    return None
+
+
+def _check_source(folder: Path, path: str, function: str) -> ast.Module:
+    """Parse a module, and raise "bad-job" unless it may have a function that takes a client."""
+    try:
+        source = decode_source(bytes(Content.of(folder / path)))
+        tree = ast.parse(source, path)
+        names = symtable.symtable(source, path, "exec").get_identifiers()
+    except (SyntaxError, ValueError, RecursionError) as error:
+        raise InputError("bad-job", f"{path} is not valid Python: {error}") from None
+    kinds = (ast.FunctionDef, ast.AsyncFunctionDef)
+    defined = {each.name: each for each in tree.body if isinstance(each, kinds)}
+    has_star = any(isinstance(each, ast.alias) and each.name == "*" for each in ast.walk(tree))
+    if function not in names and "__getattr__" not in names and not has_star:
+        hint = did_you_mean(function, defined)
+        raise InputError("bad-job", f"{path} has no function {function!r}{hint}")
+    found = defined.get(function)
+    if found and not found.decorator_list and not _takes_one_argument(found.args):
+        message = f"{path}, line {found.lineno}: the function gets one argument, its client"
+        raise InputError("bad-job", f"{message}; define it as {function}(client)")
+    return tree
+
+
+def _takes_one_argument(parameters: ast.arguments) -> bool:
+    positional = len(parameters.posonlyargs) + len(parameters.args)
+    needs_more = positional - len(parameters.defaults) > 1 or None in parameters.kw_defaults
+    return bool(positional or parameters.vararg) and not needs_more
+
+
+def _unsent_imports(
+    tree: ast.Module, path: str, folder: Path, files: Collection[str]
+) -> Iterator[str]:
+    modules: set[str] = set()
+    for node in ast.walk(tree):
+        match node:
+            case ast.Import(names=aliases):
+                modules.update(alias.name for alias in aliases)
+            case ast.ImportFrom(module=str(module), level=0):
+                modules.add(module)
+    for name in sorted(modules):
+        if name.partition(".")[0] != "meshd" and (unsent := _unsent_path(name, folder, files)):
+            yield f"{path} imports {unsent}, which is not sent along: add it to 'files'"
