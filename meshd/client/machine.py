@@ -6,18 +6,16 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import TypeVar
 
+from meshd.base.resident_variables import FOLDER_VARIABLE
 from meshd.host.adapters.home_folder import PROGRAM_DATA
 from protocols.errors import MeshError
-
-FOLDER_VARIABLE = "MESHD_FOLDER"
-"""Environment variable that names the folder in which a program keeps its own files."""
 
 T = TypeVar("T")
 
@@ -94,6 +92,10 @@ class ClientMachine:
 
     def require_installation(self, key: str) -> None:
         """Refuse a key of a job, such as "image", if this machine's node installs no software."""
+
+    def has_installed(self, requirements: Sequence[str]) -> bool:
+        """Return whether resident programs find these packages without being sent any wheels."""
+        return False
 
     def raise_if_stopped(self) -> None:
         """Raise the exception that has stopped this machine's simulation, if there is one."""

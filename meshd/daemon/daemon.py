@@ -11,9 +11,9 @@ import os
 import secrets
 import sys
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -48,6 +48,7 @@ from meshd.daemon.operations import OPERATIONS, DaemonApi
 from meshd.daemon.plan_horizon import follow_plan_demand
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
 from meshd.daemon.problems import report_problems
+from meshd.daemon.residents import ResidentRunner
 from meshd.daemon.restart import Restarter
 from meshd.daemon.sandbox import hidden_from_jobs, runnable_kinds
 from meshd.daemon.saved_files import RestoreFailures
@@ -58,6 +59,7 @@ from meshd.daemon.security import (
     read_trust_policy,
     save_renewals,
 )
+from meshd.daemon.shutdown import GOODBYE_S
 from meshd.daemon.sky_rules import features_with, follow_sky_rules, restore_since
 from meshd.daemon.upset_injector import UpsetInjector, upset_strength
 from meshd.host.adapters.access_files import read_access
@@ -84,6 +86,7 @@ from meshd.host.workers.interpreters import find_interpreters
 from meshd.host.workers.node_images import own_platforms
 from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from meshd.host.workers.pythons import NodePythons
+from meshd.host.workers.resident_process import ResidentHost
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import Node, NodeConfig, work_at
@@ -96,8 +99,8 @@ from meshd.scheduler.placement.own_rule import check_placement
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.cipher import Cipher
 from protocols.errors import MeshError
-from protocols.features import ACCELERATOR, IMAGE, PLATFORM, PYTHON
-from protocols.jobspec import CPU
+from protocols.features import ACCELERATOR, IMAGE, PLATFORM, PYTHON, SANDBOX
+from protocols.jobspec import CPU, STOP_GRACE_S
 from protocols.link import Instance
 from protocols.transfer_budget import TransferBudget
 from protocols.types import SECOND, NodeId
@@ -192,10 +195,6 @@ class DaemonEnvironment:
             rng = Random(f"upsets/{self.seed(daemon)}")
             where = partial(upset_strength, daemon.node.router, daemon.site, self.clock)
             injector = UpsetInjector(config.upsets, where, rng)
-        cache = EnvironmentCache(
-            daemon.home / ENVIRONMENTS_FOLDER, config.environments_max_mb << 20
-        )
-        pythons = NodePythons(daemon.interpreters, cache)
         return ShardWorkers(
             self.pool,
             daemon.blobs,
@@ -203,7 +202,7 @@ class DaemonEnvironment:
             config.allow_command,
             injector,
             daemon.accelerators,
-            pythons,
+            daemon.pythons,
             # A fleet may be a simulation, whose events must not depend on real run times.
             daemon.node.scheduler.runner.queued_behind if self.standalone else lambda run: (),
             node_name=daemon.node.config.name,
@@ -277,6 +276,14 @@ class Daemon:
     def addresses(self) -> tuple[str, ...]:
         """The multiaddrs that this daemon announces for other nodes to dial."""
         return self.listeners.announced
+
+    @cached_property
+    def pythons(self) -> NodePythons:
+        """The interpreters and cached environments, which jobs and resident programs share."""
+        size = self.config.environments_max_mb * MEGABYTE
+        return NodePythons(
+            self.interpreters, EnvironmentCache(self.home / ENVIRONMENTS_FOLDER, size)
+        )
 
     def stop(self) -> None:
         """Ask the daemon to drain and shut down, without waiting for it."""
@@ -422,6 +429,7 @@ class Daemon:
         features = [PYTHON + version for version in self.interpreters]
         if self.config.allow_command and self.shared.standalone:
             features.append(PLATFORM + python_platform())
+            features.append(SANDBOX + self.shared.pool.sandbox.enforcement.commands)
             features += [f"{PYTHON}{key}.{each.patch}" for key, each in self.interpreters.items()]
             if not self.shared.pool.sandbox.image_obstacle:
                 features += [IMAGE + platform for platform in own_platforms()]
@@ -458,6 +466,10 @@ class Daemon:
             self.api = api = DaemonApi(
                 self.context, self.links, self.store, self.invitations, self.restarter, self.guard
             )
+            app = api.applications.http_app(OPERATIONS)
+            self.residents = ResidentRunner(
+                self._resident_host(), self.home, self.guard, app, nursery
+            )
             self.driver.on_notification = api.events.on_notification
             if self.recorder is not None:
                 nursery.start_soon(self.recorder.run)
@@ -476,7 +488,6 @@ class Daemon:
                 nursery.start_soon(follow_plan_demand, self.context)
             await nursery.start(api.applications.run)
             self.guard.ready.set()
-            app = api.applications.http_app(OPERATIONS)
             if self.config.metrics:
                 metrics = metrics_app(api.metrics.text)
                 await nursery.start(serve_tcp, metrics, self.config.metrics, "--metrics")
@@ -494,7 +505,21 @@ class Daemon:
                 watchers.cancel_scope.cancel()  # a clock step must not restart a draining daemon
             api.applications.close_tunnels()
             await api.shutdown.leave()
+            await self._end_residents()
             nursery.cancel_scope.cancel()
+
+    def _resident_host(self) -> ResidentHost:
+        name = self.node.config.name
+        return ResidentHost(self.shared.pool, self.blobs, self.pythons, self.driver.post, name)
+
+    async def _end_residents(self) -> None:
+        """Give resident programs their grace period, and store that they have not crashed."""
+        if not self.residents.has_run:
+            return
+        self.residents.stop_all()
+        with trio.move_on_after(STOP_GRACE_S + GOODBYE_S), suppress(MeshError):
+            await self.driver.wait_until(lambda: not self.residents.processes)
+            await self.driver.wait_for_commits()
 
     def _start_watchers(self, watchers: trio.Nursery) -> None:
         if self.shared.standalone:
@@ -517,6 +542,7 @@ class Daemon:
             on_work=api.scene.work.on_step,
             find_path=None if self.lattice is None else self.lattice.find_path,
             stepped_ns=self.shared.clock.stepped_ns,
+            on_resident=self.residents.perform,
         )
 
     async def _start_links(self, nursery: trio.Nursery) -> None:

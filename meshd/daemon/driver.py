@@ -25,8 +25,10 @@ from meshd.core import (
     BlobRejected,
     BlobStored,
     CloseLink,
+    DeleteResidentFolder,
     Effect,
     ElementsReceived,
+    EndResident,
     Event,
     FindPath,
     FrameReceived,
@@ -49,6 +51,7 @@ from meshd.core import (
     RequestAnswered,
     RequestMade,
     RowsRead,
+    RunResident,
     RunShard,
     SendFrame,
     ShardFinished,
@@ -137,6 +140,9 @@ Observed: TypeAlias = LinkUp | LinkDown | PlanLoaded | BlobStored
 WorkStep: TypeAlias = ReportJob | RunShard | StopShard | ShardFinished
 """An effect or event that marks the progress of a job or of a shard running on this node."""
 
+ResidentOrder: TypeAlias = RunResident | EndResident | DeleteResidentFolder
+"""An effect that concerns the process or the folder of a resident program."""
+
 Notification: TypeAlias = Reported | Observed
 """Any effect or event that a subscriber of the driver can receive."""
 
@@ -166,6 +172,8 @@ class NodePorts:
     """The function that searches the node's lattice off the event loop, if it is in one."""
     stepped_ns: Callable[[], Duration] = lambda: 0
     """The function that sums the large forward steps of `clock`, up to its latest reading."""
+    on_resident: Callable[[ResidentOrder], None] = lambda order: None
+    """A callback that begins to carry out an order about a resident program."""
 
 
 class EventRecorder(Protocol):
@@ -662,6 +670,8 @@ class Driver:
                 ports.links.close(link, code)
             case RunShard() | StopShard() | ReadTails():
                 self._order_workers(effect)
+            case RunResident() | EndResident() | DeleteResidentFolder():
+                ports.on_resident(effect)
             case ReportJob():
                 ports.on_work(effect)
                 self._notify(effect)

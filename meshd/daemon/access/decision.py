@@ -7,6 +7,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from itertools import product
 
+from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.access.rules import AccessRule
 from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.api.auth import AccessRequest, Capability, Permission
@@ -30,6 +31,8 @@ class Principal:
     """The authenticated peer id of a libp2p client, or None for any other caller."""
     is_owner: bool = False
     """Whether it can open the control socket, and so may do everything."""
+    program: ProgramIdentity | None = None
+    """The resident program that asks through its channel, or None for any other caller."""
 
     @property
     def sees_all(self) -> bool:
@@ -55,6 +58,8 @@ class OwnedObject:
     """The user who started it, or None if that was the daemon's owner or is unknown."""
     is_of_client: bool = False
     """Whether the libp2p client that asks has submitted it, with whichever token."""
+    remedy: str = ""
+    """The advice for a resident program that is refused the object, if there is any."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +102,9 @@ def decide(query: AccessQuery, policy: AccessPolicy, now: Instant) -> None:
             the control socket serves the request.
     """
     principal = query.principal
+    if principal.program is not None:
+        _check_program(principal.program, query)
+        return
     if _needs_no_token(query, policy):
         return
     _check_token(principal, policy)
@@ -125,6 +133,17 @@ def is_visible(user: str | None) -> bool:
 
 def _owns(principal: Principal, target: OwnedObject) -> bool:
     return target.is_of_client or (bool(principal.user) and target.user == principal.user)
+
+
+def _check_program(program: ProgramIdentity, query: AccessQuery) -> None:
+    refusal = f"the resident program {program.name} may not"
+    if not query.rule.is_for_programs:
+        rights = "run jobs, exchange letters, publish files, and read its node's position and links"
+        raise MeshError("capability-refused", f"{refusal} make this request; it may {rights}")
+    for each in query.objects:
+        if not _owns(query.principal, each):
+            remedy = each.remedy or "that is not its own"
+            raise MeshError("capability-refused", f"{refusal} use {each.what}; {remedy}")
 
 
 def _needs_no_token(query: AccessQuery, policy: AccessPolicy) -> bool:

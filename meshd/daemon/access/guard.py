@@ -21,8 +21,14 @@ from meshd.daemon.access.decision import (
     decide,
     is_visible,
 )
-from meshd.daemon.access.objects import named_object, replaced_objects, slots_in_use
+from meshd.daemon.access.objects import (
+    named_object,
+    program_objects,
+    replaced_objects,
+    slots_in_use,
+)
 from meshd.daemon.access.owners import WorkClaim
+from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.access.rules import MANAGE, AccessRule, Subject, rule_of
 from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.accounting import current_submitter
@@ -76,6 +82,11 @@ class AccessGuard:
             current_principal.set(Principal(capability.rights, capability, user, client))
             current_submitter.set(Submitter(client or "api", capability.id, user))
 
+    def act_for_program(self, program: ProgramIdentity) -> None:
+        """Make the current task, and the tasks that it starts, act for a resident program."""
+        current_principal.set(Principal(user=program.user, program=program))
+        current_submitter.set(Submitter("api", token_user=program.user))
+
     def check_bearer(self, token: str, request: str) -> None:
         """Check an HTTP request by its token and its route alone, before its body is read.
 
@@ -113,12 +124,14 @@ class AccessGuard:
             current_principal.set(
                 replace(principal, rights=principal.rights & set(rule.permissions))
             )
+            if program := principal.program:
+                objects = program_objects(self._context, program, operation.request, arguments)
+                self._decide(AccessQuery(principal, rule, tuple(objects)))
             if jobs := jobs_in(self._context, arguments):
                 await await_records(self._context, jobs)
             name = _name_in(operation, arguments) if rule.subject and _is_confined() else None
             self.check(rule, name)
-            has_token = principal.capability is not None
-            if describe is None or not (has_token or rule.subject in _CLAIMED):
+            if describe is None or not (principal.user or rule.subject in _CLAIMED):
                 return await handler(**arguments)
             work = await describe(**arguments)
             async with (self._updating if work.slots_before else self.starting)(rule, work):
@@ -147,7 +160,7 @@ class AccessGuard:
         async with AsyncExitStack() as stack:
             for key in ((rank, key) for rank, key in enumerate(keys) if key):
                 await stack.enter_async_context(self._lock(*key))
-            is_confined = capability is not None and _is_confined()
+            is_confined = bool(principal.user) and _is_confined()
             objects = tuple(replaced_objects(context, subject, work)) if is_confined else ()
             in_use = slots_in_use(context, counted, subject, work.name) if counted else 0
             self._decide(AccessQuery(principal, rule, objects, work, in_use))

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Any
 
 from meshd.base.names import matching_models
 from meshd.daemon.access.decision import OwnedObject, current_principal
+from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.access.rules import Subject
 from meshd.daemon.access.work import RequestedWork, unfinished_slots
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.letters import unread_letter
 from meshd.node.requests.job_lookup import find_job, find_results, user_of_job
 from meshd.node.requests.services import may_have_guardians
 from meshd.scheduler.jobs.attempts import first_id
@@ -68,6 +71,40 @@ def replaced_objects(
                 )
             with suppress(NotFound):
                 yield named_object(context, kind, work.name)
+
+
+def program_objects(
+    context: DaemonContext, program: ProgramIdentity, request: str, arguments: dict[str, Any]
+) -> Iterator[OwnedObject]:
+    """Yield the port, the letter or the published files that a resident program's request names.
+
+    Raises:
+        NotFound: "unknown-letter" if the program takes a letter that is not in the mailbox.
+    """
+    match request:
+        case "GET /v1/mail" | "POST /v1/mail/next":
+            yield _port(program, arguments["request"].port)
+        case "POST /v1/mail/{number:int}/taken":
+            yield _port(program, unread_letter(context, arguments["number"]).letter.port)
+        case "GET /v1/letters/{letter}":
+            letter = arguments["letter"]
+            user = program.user if program.has_sent(letter) else None
+            yield OwnedObject(f"the letter {letter!r}", user)
+        case "POST /v1/files":
+            yield _files(program, arguments["request"].name)
+        case "POST /v1/files/remove":
+            yield _files(program, arguments["request"].pattern)
+
+
+def _port(program: ProgramIdentity, port: str) -> OwnedObject:
+    user = program.user if port in program.ports else None
+    remedy = "name that port with --port (in Python: ports) when you start or update the program"
+    return OwnedObject(f"the port {port!r}", user, remedy=remedy)
+
+
+def _files(program: ProgramIdentity, name: str) -> OwnedObject:
+    user = program.user if name.startswith(f"{program.name}/") else None
+    return OwnedObject(f"the file name {name!r}", user, remedy=f"begin it with {program.name}/")
 
 
 def slots_in_use(context: DaemonContext, token: str, subject: Subject, name: str) -> int:

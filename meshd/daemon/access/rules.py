@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal, TypeAlias
 
 from meshd.daemon.api.auth import Permission
@@ -21,6 +21,8 @@ class AccessRule:
     """The kind of object that the request names, starts or lists."""
     is_public: bool = False
     """Whether the request needs no token, because it holds a secret of its own."""
+    is_for_programs: bool = False
+    """Whether a resident program may ask its own node, about objects that are its own."""
 
 
 SOCKET_ONLY = AccessRule()
@@ -73,6 +75,9 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/certificates/{node}/services",
         "GET /v1/outages",
         "GET /v1/outages/catalog",
+        "GET /v1/residents",
+        "GET /v1/residents/{name}",
+        "GET /v1/residents/{name}/logs",
     ),
     MANAGE: (
         "POST /v1/faults",
@@ -98,6 +103,10 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "POST /v1/stop",
         "POST /v1/files",
         "POST /v1/files/remove",
+        "POST /v1/residents",
+        "POST /v1/residents/{name}/update",
+        "POST /v1/residents/{name}/stop",
+        "POST /v1/residents/{name}/remove",
     ),
     AccessRule(_CHANGE_OWN): (
         "POST /v1/region",
@@ -173,6 +182,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "POST /v1/tunnels/proxy",
         "POST /v1/dashboard",
         "POST /v1/dashboard/close",
+        "POST /v1/heartbeat",
     ),
     AccessRule(_READ_OWN, "model"): ("GET /v1/served", "GET /v1/served/{model}"),
     AccessRule(_CHANGE_OWN, "model"): (
@@ -195,7 +205,34 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
 }
 """The requests to which each rule applies."""
 
-RULES = {request: rule for rule, requests in _REQUESTS.items() for request in requests}
+_PROGRAM_REQUESTS = (
+    "GET /v1/peers",
+    "GET /v1/position",
+    "GET /v1/links",
+    "POST /v1/letters",
+    "GET /v1/letters",
+    "GET /v1/letters/{letter}",
+    "GET /v1/mail",
+    "POST /v1/mail/next",
+    "POST /v1/mail/{number:int}/taken",
+    "POST /v1/files",
+    "POST /v1/files/remove",
+    "POST /v1/heartbeat",
+)
+"""The requests that a resident program may make, although the permission `work` does not."""
+
+
+def _is_for_programs(request: str, rule: AccessRule) -> bool:
+    """Return whether a resident program may make a request. It can start no lasting work."""
+    is_plain_work = "work" in rule.permissions and rule.subject in ("", "job", "result")
+    return is_plain_work or request in _PROGRAM_REQUESTS
+
+
+RULES = {
+    request: replace(rule, is_for_programs=_is_for_programs(request, rule))
+    for rule, requests in _REQUESTS.items()
+    for request in requests
+}
 """The rule of each request, by its HTTP method and path template, or by its libp2p message."""
 
 

@@ -71,9 +71,11 @@ async def serve_control_socket(
         MeshError: "cannot-listen" if the socket cannot be bound, or "bad-runtime-folder" if the
             home's path is too long and no private folder is available instead.
     """
+    message = "a job may not control the daemon that runs it, unless that has --sandbox off"
+    refusal = refusing_app(MeshError("sandboxed", message))
 
     async def serve(stream: trio.SocketStream) -> None:
-        await serve_connection(_refuse_job if is_job(stream.socket) else app, stream)
+        await serve_connection(refusal if is_job(stream.socket) else app, stream)
 
     with _listen_in(home) as (path, listener):
         listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
@@ -81,12 +83,16 @@ async def serve_control_socket(
         await trio.serve_listeners(serve, listeners)
 
 
-async def _refuse_job(scope: Scope, receive: Receive, send: Send) -> None:
-    request = Request(scope, receive)
-    await discard(request.stream())
-    message = "a job may not control the daemon that runs it, unless that has --sandbox off"
-    answer = await error_response(request, MeshError("sandboxed", message))
-    await answer(scope, receive, send)
+def refusing_app(error: MeshError) -> ASGIApp:
+    """Return an application that answers every request with an error."""
+
+    async def refuse(scope: Scope, receive: Receive, send: Send) -> None:
+        request = Request(scope, receive)
+        await discard(request.stream())
+        answer = await error_response(request, error)
+        await answer(scope, receive, send)
+
+    return refuse
 
 
 async def serve_tcp(

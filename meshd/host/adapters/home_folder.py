@@ -12,6 +12,14 @@ HOME_VARIABLE = "MESHD_HOME"
 PROGRAM_DATA = "program-data"
 """Name of the folder, inside a daemon's home, in which users' programs keep their own files."""
 
+RESIDENT_DATA = "resident-data"
+"""Name of the folder, inside a daemon's home, that holds the folder of each resident program."""
+
+
+def resident_folder(home: Path, program: str) -> Path:
+    """Return the path of the folder of the resident program with this key."""
+    return home / RESIDENT_DATA / program
+
 
 def home_folder(flag: Path | None = None, environ: Mapping[str, str] | None = None) -> Path:
     """Return the daemon's home: `flag` (--home), else $MESHD_HOME, else meshd's XDG data folder."""

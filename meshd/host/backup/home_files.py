@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from meshd.host.adapters.home_folder import PROGRAM_DATA
+from meshd.host.adapters.home_folder import PROGRAM_DATA, RESIDENT_DATA
 from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.adapters.lost_store import RESTORE_MARKER, STORE, USED_MARKER
 
@@ -51,6 +51,7 @@ ROLLED_BACK = (*STATE_FILES, *REBUILT, PROGRAM_DATA)
 LEFT_ALONE = (
     *("lock", "daemon.log*", "compiled", "environments", "residents", "local-mesh", "lost+found"),
     *(".*.new", f"{STORE}.old-*", f"{REPLACED}*", STAGING, RESTORE_MARKER, LABORATORY),
+    RESIDENT_DATA,  # A confined program could link to the key there, and be restored a copy of it.
 )
 """Patterns of the logs, caches and leftovers, which are neither backed up nor replaced."""
 

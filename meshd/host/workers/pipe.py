@@ -28,6 +28,9 @@ READY = "ready"
 LISTENING = "listening"
 """The code of a worker's notice that its command listens on the TCP port in the message."""
 
+STARTED = "started"
+"""The code of a worker's notice that the process of its resident program runs."""
+
 BATCH_END = "batch-end"
 """The code of the last message of a worker's reply to a batch."""
 
@@ -56,6 +59,21 @@ _LENGTH = struct.Struct(">I")
 """The length prefix of a message on the pipe: four bytes, big-endian."""
 
 
+class ResidentFiles(NamedTuple):
+    """The folder of a resident program, and the descriptors that its worker has inherited."""
+
+    folder: bytes
+    """The folder that outlasts the run, as a path without symbolic links."""
+    mark: str
+    """The value by which the daemon recognises the program's processes."""
+    log: int
+    """The pipe that takes the program's stdout and stderr to the daemon."""
+    channel: int
+    """The socket through which the program reaches its daemon."""
+    lock: int
+    """The locked file that keeps a second copy from starting while any process has it open."""
+
+
 class Assignment(NamedTuple):
     """The pool's request that a worker run a shard, with the paths to read and write."""
 
@@ -78,6 +96,8 @@ class Assignment(NamedTuple):
     """The verified blobs of a batch, which spare a confined worker a request for each file."""
     node_name: str = ""
     """The name of the node that runs the shard."""
+    resident: ResidentFiles | None = None
+    """The further files of a command that is a resident program."""
 
 
 _assignments: msgspec.msgpack.Decoder[Assignment | None] = msgspec.msgpack.Decoder(

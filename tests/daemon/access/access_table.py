@@ -63,6 +63,9 @@ _REQUESTS = {
         "GET /v1/certificates/{node}/services",
         "GET /v1/outages",
         "GET /v1/outages/catalog",
+        "GET /v1/residents",
+        "GET /v1/residents/{name}",
+        "GET /v1/residents/{name}/logs",
     ),
     "manage": (
         "POST /v1/faults",
@@ -88,6 +91,10 @@ _REQUESTS = {
         "POST /v1/stop",
         "POST /v1/files",
         "POST /v1/files/remove",
+        "POST /v1/residents",
+        "POST /v1/residents/{name}/update",
+        "POST /v1/residents/{name}/stop",
+        "POST /v1/residents/{name}/remove",
     ),
     "manage work narrowed another-user": (
         "POST /v1/region",
@@ -156,6 +163,7 @@ _REQUESTS = {
         "POST /v1/tunnels/proxy",
         "POST /v1/dashboard",
         "POST /v1/dashboard/close",
+        "POST /v1/heartbeat",
     ),
     "read manage infer work narrowed another-user": ("GET /v1/models",),
     "manage infer work narrowed": (

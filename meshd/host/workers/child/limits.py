@@ -6,6 +6,7 @@ import contextlib
 import ctypes
 import os
 import resource
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -34,6 +35,9 @@ _NICE = 10
 _PR_SET_CHILD_SUBREAPER = 36
 """The `prctl` option that makes a process adopt its orphaned descendants (linux/prctl.h)."""
 
+_PR_SET_PDEATHSIG = 1
+"""The `prctl` option that names the signal which a process gets when its parent dies."""
+
 _NO_MEMORY = (
     "memoryerror",
     "bad_alloc",
@@ -59,6 +63,12 @@ def prepare_process() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         with contextlib.suppress(OSError):
             Path("/proc/self/oom_score_adj").write_text("500")
+
+
+def die_with_parent() -> None:
+    """Have Linux kill this process if its worker is killed, and so cannot end it."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
 
 
 def environment(folder: Path) -> dict[str, str]:

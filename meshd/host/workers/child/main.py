@@ -36,7 +36,7 @@ from meshd.host.workers.child.out_files import (
 from meshd.host.workers.child.run_folder import PASSED_FOLDER, RUN_FOLDER, RunFolder
 from meshd.host.workers.child.shard_blobs import ShardBlobs
 from meshd.host.workers.child.staging import run_staged
-from meshd.host.workers.child.watch import FileWatch
+from meshd.host.workers.child.watch import FileWatch, ResidentFileWatch
 from meshd.host.workers.pipe import (
     BATCH_END,
     BATCH_RUN_NS,
@@ -44,6 +44,7 @@ from meshd.host.workers.pipe import (
     COMMANDS_OPTION,
     LISTENING,
     READY,
+    STARTED,
     Assignment,
     encode_message,
     read_assignments,
@@ -73,7 +74,10 @@ def main() -> None:
     os.dup2(2, 1)
     is_confined = sys.argv[1:2] == [BROKER_OPTION]
     files = DaemonFiles(socket.socket(fileno=int(sys.argv[2])) if is_confined else None)
-    control = command.Control(lambda port: _send(stdout, ShardFinished("", LISTENING, str(port))))
+    control = command.Control(
+        lambda port: _send(stdout, ShardFinished("", LISTENING, str(port))),
+        lambda: _send(stdout, ShardFinished("", STARTED)),
+    )
     worker = Worker(Path.cwd(), files, control)
     worker.clear_leftovers()
     if COMMANDS_OPTION not in sys.argv:
@@ -182,6 +186,8 @@ class Worker:
         try:
             if shard.kind == "onnx":
                 finished = self._run_model(assignment, blobs)
+            elif assignment.resident is not None:
+                finished = self._run_resident(assignment, blobs, output)
             else:
                 finished = self._run_program(assignment, blobs, output)
             size = output.stat().st_size
@@ -265,6 +271,19 @@ class Worker:
         if is_command:
             report_stray_files(folder, prepared)
         return ShardFinished(shard.run, "ok", urgent=is_urgent or UNSET, turn=turn)
+
+    def _run_resident(
+        self, assignment: Assignment, blobs: ShardBlobs, output: Path
+    ) -> ShardFinished:
+        """Run a resident program until it ends. It has no result to collect."""
+        resident = assignment.resident
+        assert resident is not None
+        shard = command.with_node_name(assignment.shard, assignment.node_name)
+        folder = self._run_folder
+        folder.prepare(shard, blobs)
+        files = ResidentFileWatch(shard, folder, output, Path(os.fsdecode(resident.folder)))
+        command.run(shard, folder, output, files, assignment.confinement, self._control, resident)
+        return ShardFinished(shard.run, "ok")
 
     def _load_module(
         self, shard: RunShard, blobs: ShardBlobs, compiled: str | None

@@ -66,6 +66,7 @@ class FileWatch:
         self._stdout = stdout
         default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
         self._bytes_max = shard.scratch_bytes_max or default
+        self._files_max = max(_FILES_MIN, self._bytes_max // SCRATCH_BYTES_PER_FILE)
         is_command = shard.kind == "command"
         self._roots = (folder.work, changes_folder(folder.work)) if is_command else (folder.out,)
         self._given = _disk_usage(folder.work) if is_command else (0, 0)
@@ -118,9 +119,8 @@ class FileWatch:
         limit = f"scratch_mb = {self._bytes_max >> 20}"
         if size > self._bytes_max:
             raise MeshError("scratch-limit", f"its files take more space than its limit of {limit}")
-        files_max = max(_FILES_MIN, self._bytes_max // SCRATCH_BYTES_PER_FILE)
-        if files - self._given[0] > files_max:
-            message = f"it created more than the {files_max} files that {limit} allows"
+        if files - self._given[0] > self._files_max:
+            message = f"it created more than the {self._files_max} files that {limit} allows"
             raise MeshError("scratch-limit", message)
         if size > 0:
             self._check_disk(_FULL_BYTES)
@@ -132,6 +132,39 @@ class FileWatch:
             code = "disk-full" if disk.total > self._bytes_max else "scratch-limit"
             message = "the disk that holds the node's scratch space is full"
             raise MeshError(code, f"{message}; free some space, or set its TMPDIR")
+
+
+class ResidentFileWatch(FileWatch):
+    """Checks the scratch space and the lasting folder of a resident program, each to one limit.
+
+    A program may start with up to twice its limit, so that it can delete files after it was killed
+    for them. Its folder must not grow until it is within the limit again.
+    """
+
+    def __init__(self, shard: RunShard, folder: RunFolder, stdout: Path, lasting: Path) -> None:
+        super().__init__(shard, folder, stdout)
+        self._lasting = lasting
+        self._tolerated_share = 2.0
+        self._check_lasting()
+
+    def _check_scratch(self, unnamed_bytes: int) -> None:
+        super()._check_scratch(unnamed_bytes)
+        self._check_lasting()
+
+    def _check_disk(self, needed_bytes: int) -> None:
+        """Leave the program running on a full disk, since it may be the one that makes room."""
+
+    def _check_lasting(self) -> None:
+        files, size = _disk_usage(self._lasting)
+        share = max(size / self._bytes_max, files / self._files_max)
+        if share > self._tolerated_share:
+            message = (
+                f"its folder holds {size / (1 << 20):.1f} MB in {files} files, and its limit is "
+                f"{self._bytes_max >> 20} MB and {self._files_max} files; update it with a larger "
+                "--folder-size, or remove it"
+            )
+            raise MeshError("scratch-limit", message)
+        self._tolerated_share = max(1.0, share)
 
 
 class MemoryWatch:

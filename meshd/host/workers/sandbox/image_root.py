@@ -26,6 +26,9 @@ from meshd.host.workers.sandbox.mounts import bind, enter_namespace
 from meshd.host.workers.sandbox.syscalls import call
 from protocols.jobspec import SHM_MB
 
+LASTING_FOLDER = "meshd-folder"
+"""Name of the folder, in the root of an image, at which a resident program's folder is mounted."""
+
 _DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
 """The devices that the OCI runtime specification gives every container."""
 
@@ -81,9 +84,11 @@ class ImageMounts:
     Args:
         image: The image.
         folder: The job's own folder. The other folders of the run are made beside it.
+        lasting: The folder of a resident program, or empty for a job.
     """
 
-    def __init__(self, image: ImageRoot, folder: Path) -> None:
+    def __init__(self, image: ImageRoot, folder: Path, lasting: bytes = b"") -> None:
+        self._lasting = os.fsdecode(lasting)
         self._user = image.user
         self._shm_mb = image.shm_mb
         self._tree = Path(os.fsdecode(image.tree))
@@ -99,6 +104,8 @@ class ImageMounts:
         for path in (Path("proc"), Path("sys"), Path("dev"), self._working_dir):
             self._make_folder(path)
         self._make_folder(Path(resolve_inside(self._tree, "tmp"))).chmod(0o1777)
+        if self._lasting:
+            self._make_folder(Path(LASTING_FOLDER))
         if has_network:
             settings = self._make_folder(Path(resolve_inside(self._tree, "etc")))
             for name in _NETWORK_FILES:
@@ -113,6 +120,8 @@ class ImageMounts:
         if self._working_dir.parts:
             lower = self._tree / self._working_dir
             _overlay(lower, self._folder, self._scratch / "work-job", root / self._working_dir)
+        if self._lasting:
+            bind(Path(self._lasting), root / LASTING_FOLDER, is_writable=True)
         bind(Path("/proc"), root / "proc", is_writable=not is_strict)
         bind(Path("/sys"), root / "sys", is_writable=False)
         _mount_devices(root / "dev", self._shm_mb, has_terminals=not is_strict)

@@ -1,0 +1,12 @@
+"""The environment variables through which a daemon equips a resident program."""
+
+from __future__ import annotations
+
+FOLDER_VARIABLE = "MESHD_FOLDER"
+"""Environment variable that names the folder in which a program keeps its own files."""
+
+CHANNEL_VARIABLE = "MESHD_CHANNEL"
+"""Environment variable with DESCRIPTOR:INODE of the socket that leads to a program's daemon."""
+
+MARK_VARIABLE = "MESHD_RESIDENT"
+"""Environment variable by which a daemon recognises the orphaned processes of a program."""

@@ -1,0 +1,77 @@
+"""The entry point of a resident program that is a function, on a real daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import pkgutil
+import signal
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from meshd.base.program_styles import style_of
+from meshd.client.aio import AsyncMesh
+from meshd.client.mesh import Mesh
+
+EXIT_S = 5.0
+"""Time for which other threads may keep the process alive after its function has ended."""
+
+_AsyncProgram = Callable[[AsyncMesh], Awaitable[object]]
+
+
+def main() -> None:
+    """Call the `module:function` of the first argument with a client of this node.
+
+    SIGTERM cancels an async function and raises `SystemExit` in a plain one, so that it cleans up.
+    """
+    sys.path.insert(0, str(Path.cwd()))
+    _log_from_info()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    try:
+        program = pkgutil.resolve_name(sys.argv.pop(1))
+        match style_of(program):
+            case "plain":
+                program(Mesh())
+            case "asyncio":
+                asyncio.run(_run_in_asyncio(program))
+            case "trio":
+                trio.run(_run_in_trio, program)
+    finally:
+        _exit_soon()
+
+
+def _log_from_info() -> None:
+    """Print records from INFO on. A handler on the root logger would disable `basicConfig`."""
+    logging.getLogger().setLevel(logging.INFO)
+    logging.lastResort = logging.StreamHandler()
+    logging.lastResort.setFormatter(logging.Formatter(logging.BASIC_FORMAT))
+
+
+def _exit_soon() -> None:
+    """End the process after `EXIT_S`, so that a leftover thread cannot hide a failure."""
+    timer = threading.Timer(EXIT_S, os._exit, [1])
+    timer.daemon = True
+    timer.start()
+
+
+async def _run_in_asyncio(program: _AsyncProgram) -> None:
+    task = asyncio.ensure_future(program(AsyncMesh()))
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    try:
+        with suppress(asyncio.CancelledError):
+            await task
+    finally:
+        _exit_soon()  # `asyncio.run` waits for the threads of its executor.
+
+
+async def _run_in_trio(program: _AsyncProgram) -> None:
+    token = trio.lowlevel.current_trio_token()
+    with trio.CancelScope() as scope:
+        signal.signal(signal.SIGTERM, lambda *_: token.run_sync_soon(scope.cancel))
+        await program(AsyncMesh())

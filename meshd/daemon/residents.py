@@ -1,0 +1,124 @@
+"""Performs the node's orders about resident programs: their processes, channels and folders."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import trio
+
+from meshd.core import (
+    DeleteResidentFolder,
+    EndResident,
+    ResidentEnded,
+    ResidentLoadChanged,
+    RunResident,
+)
+from meshd.daemon.access.guard import AccessGuard
+from meshd.daemon.access.programs import ProgramIdentity
+from meshd.daemon.api.program_channel import serve_channel
+from meshd.daemon.driver import ResidentOrder
+from meshd.host.adapters.home_folder import resident_folder
+from meshd.host.adapters.terminal import print_warning
+from meshd.host.workers.resident_folders import delete_folder
+from meshd.host.workers.resident_process import ResidentHost, ResidentProcess, cannot_run
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+LOAD_S = 5.0
+"""Interval between two measurements of a program's CPU time, for the power model."""
+
+
+class ResidentRunner:
+    """Runs the resident programs of one daemon in `nursery`, whose cancellation kills them.
+
+    Args:
+        app: The control API, behind the checks of `guard`.
+    """
+
+    def __init__(
+        self,
+        host: ResidentHost,
+        home: Path,
+        guard: AccessGuard,
+        app: ASGIApp,
+        nursery: trio.Nursery,
+    ) -> None:
+        self._host = host
+        self._home = home
+        self._guard = guard
+        self._app = app
+        self._nursery = nursery
+        self.processes: dict[str, ResidentProcess] = {}
+        """The process of each run whose end has not been reported yet."""
+        self.has_run = False
+        """Whether the node has ordered any run since the daemon started."""
+        self._loads: dict[str, float] = {}
+        self._deletions: dict[str, trio.Event] = {}
+        """The end of each deletion of a folder that is in progress, by its program's key."""
+
+    def perform(self, order: ResidentOrder) -> None:
+        """Begin to carry out an order of the node, and return at once."""
+        match order:
+            case RunResident():
+                self.has_run = True
+                folder = resident_folder(self._home, order.program)
+                self.processes[order.run] = ResidentProcess(self._host, order, folder)
+                self._nursery.start_soon(self._run, order)
+            case EndResident(run=run) if run in self.processes:
+                self.processes[run].stop()
+            case DeleteResidentFolder(program=program) if program not in self._deletions:
+                self._deletions[program] = trio.Event()
+                self._nursery.start_soon(self._delete, program)
+
+    def stop_all(self) -> None:
+        """Send every program its stop signal, even if a full disk holds back the node's orders."""
+        for process in self.processes.values():
+            process.stop()
+
+    async def _run(self, order: RunResident) -> None:
+        await self._guard.ready.wait()
+        if deletion := self._deletions.get(order.program):
+            await deletion.wait()
+        try:
+            ours, theirs = socket.socketpair()
+        except OSError as error:
+            message = cannot_run(error)
+        else:
+            with ours, theirs:
+                async with trio.open_nursery() as helpers:
+                    helpers.start_soon(self._serve, order, ours)
+                    helpers.start_soon(self._measure, order.run)
+                    message = await self.processes[order.run].run(theirs.fileno())
+                    helpers.cancel_scope.cancel()
+        del self.processes[order.run]
+        if self._loads.pop(order.run, 0.0):
+            self._post_load()
+        self._host.post(ResidentEnded(order.run, message))
+
+    async def _serve(self, order: RunResident, channel: socket.socket) -> None:
+        self._guard.act_for_program(ProgramIdentity.of(order))
+        await serve_channel(self._app, channel)
+
+    async def _measure(self, run: str) -> None:
+        while True:
+            begun = trio.current_time()
+            await trio.sleep(LOAD_S)
+            used_s = await trio.to_thread.run_sync(self.processes[run].take_cpu_seconds)
+            load = round(used_s / (trio.current_time() - begun), 2)
+            if load != self._loads.get(run, 0.0):
+                self._loads[run] = load
+                self._post_load()
+
+    def _post_load(self) -> None:
+        self._host.post(ResidentLoadChanged(sum(self._loads.values(), 0.0)))
+
+    async def _delete(self, program: str) -> None:
+        folder = resident_folder(self._home, program)
+        try:
+            await trio.to_thread.run_sync(delete_folder, folder)
+        except (OSError, RecursionError) as error:
+            print_warning(f"cannot delete {folder}: {error}; look for its rest in {folder.parent}")
+        self._deletions.pop(program).set()
