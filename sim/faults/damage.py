@@ -38,6 +38,10 @@ def _programs(node: Node) -> Iterator[Cid]:
         yield from duty.program
     for standing in node.standing.jobs.values():
         yield from standing.row.order.spec.cids
+    for rollout in node.residents.origin.rollouts.values():
+        yield from rollout.cids
+    for copy in node.residents.member.installed():
+        yield from copy.row.cids
     for job in node.scheduler.coordinator.store.jobs.values():
         if job.row.spec.model:
             yield job.row.spec.model

@@ -163,6 +163,8 @@ def roots_of(node: Node) -> Counter[Cid]:
     for duty in node.standing_member.view():
         roots += [duty.program, *(result.cids for result in duty.results)]
         roots += ([task.input] for task in duty.tasks if duty.is_unfinished(task.task))
+    roots += (rollout.cids for rollout in node.residents.origin.rollouts.values())
+    roots += (copy.row.cids for copy in node.residents.member.installed())
     roots += ([cid] for cid in node.recovery.pins())
     roots.append([each.listed.cid for each in node.sky.held()])
     roots += (each.row.spec.cids for each in node.services.view() if not each.row.stopped)

@@ -29,6 +29,7 @@ from sim.scenario.actions import (
     Reboot,
     Recover,
     Renew,
+    ResidentAction,
     Restart,
     Restore,
     RestoreBackup,
@@ -80,7 +81,10 @@ _HEAP_ONLY: dict[type[Action], str] = {
     Falsify: _LIE,
     Behave: _LIE,
     Tell: _LIE,
-    **dict.fromkeys(get_args(ApplicationAction), f"it does not model programs or workers{_HEAP}"),
+    **dict.fromkeys(
+        get_args(ApplicationAction | ResidentAction),
+        f"it does not model programs or workers{_HEAP}",
+    ),
     **dict.fromkeys(
         (AskServiceAction, ShowServiceAction, StopServiceAction, UpdateServiceAction),
         f"reading a ledger needs modelled workers{_HEAP}",

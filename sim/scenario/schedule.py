@@ -241,9 +241,10 @@ def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -
         changes["between"] = tuple(
             select_nodes(known, name, f"{where}.between")[0] for name in ends
         )
-    if on := getattr(action, "on", ()):
-        matches = (select_nodes(known, each, f"{where}.on") for each in as_names(on))
-        changes["on"] = tuple(dict.fromkeys(name for names in matches for name in names))
+    for key in ("on", "canary"):
+        if selector := getattr(action, key, ()):
+            matches = (select_nodes(known, each, f"{where}.{key}") for each in as_names(selector))
+            changes[key] = tuple(dict.fromkeys(name for names in matches for name in names))
     nodes: NodeSelector = getattr(action, "nodes", "")
     if nodes and not (nodes == HOLDER and isinstance(action, Kill | Restart) and not action.over):
         changes["nodes"] = select_nodes(known, nodes, f"{where}.nodes")

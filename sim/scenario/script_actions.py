@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
-from sim.scenario.actions import ACTIONS, Action, PublishSky
+from sim.scenario.actions import ACTIONS, Action, PublishSky, StartResidentAction
 from sim.scenario.schema import Scenario
 from sim.scenario.script_modules import own_modules
 
@@ -61,7 +61,11 @@ def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
     for node in nodes if path.name == CALLS_FILE else ():
         match node:
             case ast.Assign([ast.Name(name)], ast.Constant(flag)) if name == SKY_VERSIONS_FLAG:
-                return ScriptActions(frozenset([PublishSky] if flag else []))
+                prepared: dict[type[Action], object] = {
+                    PublishSky: flag,
+                    StartResidentAction: "start-resident" in map(_mention, nodes),
+                }
+                return ScriptActions(frozenset(filter(prepared.get, prepared)))
     members = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
     words = [word for word in map(_word_of_do, nodes) if word]
     is_exact = len(words) == members.count("do")

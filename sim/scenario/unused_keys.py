@@ -158,6 +158,11 @@ RULES = (
         ),
         "the scenario runs no jobs, services or models",
     ),
+    Rule(
+        "start-resident.fails_after update-resident.fails_after",
+        lambda use: use.table.behaviour == "good",
+        "the program's behaviour is good",
+    ),
     Rule("truth.interruption", lambda use: not use.table.interrupted, "truth.interrupted is 0"),
     Rule("truth.catalog", lambda use: not use.has_stations, "the scenario has no stations"),
     Rule(

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import UNSET
 
 from meshd.base.intake.key_faults import KeyFault, shape_faults
+from meshd.base.units import parse_duration
 from meshd.core import FilePublished
 from meshd.host.jobfiles.validate import job_faults
 from meshd.network.files.names import name_fault
@@ -20,14 +21,17 @@ from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.cid import cid_of
 from protocols.jobspec import (
     DEFAULT_PRIORITY,
+    File,
     JobSpec,
     Limits,
     OutputsOf,
     PlacementSpec,
+    ResidentSpec,
     ShardSpec,
     StageSpec,
 )
-from protocols.types import Cid, Instant, JobId, NodeId
+from protocols.types import SECOND, Cid, Instant, JobId, NodeId
+from sim.engine.modelled_residents import resident_command
 from sim.engine.modelled_shards import (
     ROUTINE_MARK,
     TASK_HASHED_BYTES_MAX,
@@ -40,6 +44,7 @@ from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes, cid_of_compacted, modelled_bytes
 from sim.scenario.actions import Publish, Serve, Standing, Submit
 from sim.scenario.actions.base import PlacedAction
+from sim.scenario.actions.residents import ResidentVersionAction
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lineage import Lineage, file_key
 from sim.scenario.modelled_files import ModelledFiles, StoreBlob, pattern_of
@@ -325,6 +330,25 @@ def modelled_standing_run(
         limits=modelled_limits(action.estimate_s),
     )
     return run, program
+
+
+def modelled_resident(
+    seed: int, action: ResidentVersionAction, build: int
+) -> tuple[JobSpec, RepeatedBytes]:
+    """Return the job spec of a modelled resident program, and its file, which `build` varies."""
+    program = _file(seed, max(action.program_bytes, PATTERN_BYTES), "resident", action.name, build)
+    command = resident_command(action.behaviour, parse_duration(action.fails_after))
+    spec = JobSpec(
+        action.name,
+        "command",
+        (ShardSpec(command=command),),
+        files=(File("program", cid_of_compacted(program)),),
+        resident=ResidentSpec(
+            healthy_after_s=parse_duration(action.healthy_after) / SECOND,
+            watchdog_s=parse_duration(action.watchdog) / SECOND,
+        ),
+    )
+    return spec, program
 
 
 def _shards(submit: Submit, first: Sequence[ShardSpec]) -> tuple[ShardSpec, ...]:

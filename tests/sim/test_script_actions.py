@@ -28,6 +28,7 @@ LINE = {
 JOB = {"do": "submit", "from": "a", "to": "c", "shards": 2, "estimate_s": 3}
 MODEL = {"do": "serve-model", "from": "a", "on": "b"}
 STANDING = {"do": "standing", "from": "a", "on": "b*", "estimate_s": 0.5}
+RESIDENT = {"do": "start-resident", "from": "a", "on": "b*"}
 LEDGER = {"do": "serve", "from": "a", "guardians": 3, "estimate_s": 0.1}
 ENDS = {"from": "a", "to": "c"}
 B = {"nodes": "b"}
@@ -62,6 +63,9 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
         for word in ("ask-service", "show-service", "stop-service", "update-service")
     },
     "standing": [STANDING],
+    "start-resident": [RESIDENT],
+    "update-resident": [RESIDENT, {"do": "update-resident", "from": "a", "canary": "b*"}],
+    "stop-resident": [RESIDENT, {"do": "stop-resident", "from": "a"}],
     "publish": [STANDING, {"do": "publish", "from": "b", "name": "x"}],
     "publish-sky": [{"do": "publish-sky", "from": "London", "stations": "Paris"}],
     "serve-model": [MODEL],

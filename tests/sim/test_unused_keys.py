@@ -60,6 +60,9 @@ ALWAYS_USED = {
     " release",
     "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes remove_files"
     " replace",
+    "start-resident": "name on canary behaviour healthy_after watchdog program_bytes",
+    "update-resident": "name on canary behaviour healthy_after watchdog program_bytes",
+    "stop-resident": "name",
     "flip-bit": "blob name",
     "reboot": "by down",
     "renew": "lifetime",

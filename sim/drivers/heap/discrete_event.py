@@ -31,6 +31,7 @@ from sim.drivers.heap.packet_worlds import (
     PlannedWorld,
     packet_of,
 )
+from sim.drivers.heap.resident_client import ResidentClient
 from sim.drivers.heap.service_callers import ServiceCallers
 from sim.drivers.heap.service_client import ServiceClient
 from sim.drivers.heap.sky_operator import SkyOperator
@@ -74,6 +75,7 @@ from sim.scenario.actions import (
     Publish,
     PublishSky,
     Recover,
+    ResidentAction,
     Restart,
     Restore,
     Send,
@@ -81,6 +83,7 @@ from sim.scenario.actions import (
     Settled,
     Standing,
     Start,
+    StartResidentAction,
     Wipe,
 )
 from sim.scenario.actions.faults import HealPartition
@@ -93,6 +96,7 @@ from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
+from sim.scenario.script_actions import may_do
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of, with_truth
 from sim.scenario.workload import busiest_holder
 from sim.world import World, WorldOptions, post_letter
@@ -160,6 +164,7 @@ class NodeMesh:
             **self._services.table,
             Publish: self.file_client.perform,
             Standing: self.file_client.perform,
+            **dict.fromkeys(get_args(ResidentAction), ResidentClient(self.world).perform),
             **({PublishSky: self._publish_sky} if self.sky_operator else {}),
             Start: lambda action: self.world.start(*as_names(action.nodes)),
             Kill: self._kill,
@@ -195,10 +200,13 @@ class NodeMesh:
 
     def check_possible(self, action: Action) -> None:
         """Raise `InputError` "unsupported-action" if the world was built without what it needs."""
-        if isinstance(action, PublishSky) and not self.sky_operator:
+        word = type(action).__struct_config__.tag
+        if isinstance(action, ResidentAction) and self._setting.is_lazy:
+            reason = f"without {ALL_WHOLE}"
+        elif not self._is_prepared_for(action):
             reason = (
-                'unless the script spells the word out, as in do("publish-sky", **keys), '
-                'or the mesh is made with Simulation(..., actions=["publish-sky"])'
+                f'unless the script spells the word out, as in do("{word}", **keys), '
+                f'or the mesh is made with Simulation(..., actions=["{word}"])'
             )
         elif isinstance(action, ServeModel) and self.sky_operator:
             reason = "in a run with `publish-sky`: simulated models are placed under one sky"
@@ -206,8 +214,12 @@ class NodeMesh:
             reason = f'in mode {self.mode}: set mode = "full"'
         else:
             return
-        word = type(action).__struct_config__.tag
         raise InputError("unsupported-action", f"the heap driver cannot {word!r} {reason}")
+
+    def _is_prepared_for(self, action: Action) -> bool:
+        if isinstance(action, StartResidentAction):
+            return any("command" in host.config.work.kinds for host in self.world.hosts_by_index)
+        return self.sky_operator is not None or not isinstance(action, PublishSky)
 
     async def act(self, action: Action) -> str:
         perform = self._table.get(type(action))
@@ -546,6 +558,8 @@ def _options_of(scenario: Scenario, setting: Topology, mode: Mode) -> WorldOptio
 
 def _check_lazy(scenario: Scenario) -> None:
     """Refuse what a lattice cannot have if its nodes are created only when they are reached."""
+    if StartResidentAction in map(type, scenario.timeline):
+        raise ScenarioError(f"modelled resident programs need {ALL_WHOLE}", "node.whole")
     if scenario.hardware:
         raise ScenarioError(f"unequal nodes need {ALL_WHOLE}", "hardware[0]")
     if Storage().with_keys_of(scenario.node) != Storage():
@@ -556,9 +570,12 @@ def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
     """Add a host for each node of a topology that the world does not have yet."""
     craft = craft_of(scenario, setting.folder)
     computers = computers_of(scenario, setting)
+    has_residents = may_do(scenario, setting.folder, StartResidentAction)
     for name, kind in zip(setting.names, setting.kinds, strict=True):
         computer = computers[name]
         work = computer.work_policy(craft if kind == "satellite" else None)
+        if has_residents:  # The commands of clients still need `allow_commands`.
+            work = replace(work, kinds=(*work.kinds, "command"))
         if setting.lattice is not None:
             work = work_at(setting.lattice, name, work)
         if name not in world.hosts:

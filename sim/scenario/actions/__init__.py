@@ -63,6 +63,12 @@ from sim.scenario.actions.operations import (
     Start,
     Undrain,
 )
+from sim.scenario.actions.residents import ResidentAction as ResidentAction
+from sim.scenario.actions.residents import (
+    StartResidentAction,
+    StopResidentAction,
+    UpdateResidentAction,
+)
 from sim.scenario.actions.service_calls import (
     AskServiceAction,
     ServiceAction,
@@ -141,12 +147,15 @@ __all__ = [
     "Slow",
     "Standing",
     "Start",
+    "StartResidentAction",
     "StopModel",
+    "StopResidentAction",
     "StopServiceAction",
     "Submit",
     "Swallow",
     "Tell",
     "Undrain",
+    "UpdateResidentAction",
     "UpdateServiceAction",
     "Wipe",
 ]
@@ -166,6 +175,7 @@ Action: TypeAlias = (
     | UpdateServiceAction
     | Publish
     | Standing
+    | ResidentAction
     | OpenStream
     | ServeModel
     | StopModel
@@ -220,6 +230,7 @@ ACTIONS: dict[str, type[Action]] = {
 DURATION_FIELDS = (
     *("lasting", "lifetime", "by", "lag", "cost", "delay", "every", "down"),
     *("warning", "compute", "prompt_compute", "wait", "strict", "idle", "effective"),
+    *("fails_after", "healthy_after", "watchdog"),
 )
 """The fields of timeline actions whose values are durations."""
 

@@ -1,0 +1,60 @@
+"""The timeline actions that start, update and stop modelled resident programs."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from sim.scenario.actions.base import BlobSize, NodeSelector, TimedAction
+
+
+class _ResidentAction(TimedAction, frozen=True, kw_only=True):
+    """Base class of an operator's requests about a resident program."""
+
+    source: str = msgspec.field(name="from")
+    """The node that is asked."""
+    name: Annotated[str, Meta(min_length=1)] = "resident"
+    """The name of the resident program."""
+
+
+class ResidentVersionAction(_ResidentAction, frozen=True, kw_only=True):
+    """Base class of the actions that order a version of a resident program."""
+
+    canary: NodeSelector = ()
+    """The nodes that must prove the version first. By default, an update chooses one."""
+    behaviour: Literal["good", "crash", "hang"] = "good"
+    """Whether the program keeps running, exits, or stops sending heartbeats."""
+    fails_after: Annotated[str, Meta(min_length=1)] = "1s"
+    """Time after each start at which a program crashes or hangs, unless it is good."""
+    healthy_after: Annotated[str, Meta(min_length=1)] = "2h"
+    """Time for which the version must run without a failure in order to be proven on a node."""
+    watchdog: Annotated[str, Meta(min_length=1)] = "0s"
+    """Time without a heartbeat after which the program has failed; `0s` for no watchdog."""
+    program_bytes: BlobSize = 1_000
+    """Size of the program's file, which differs in each version."""
+
+
+class StartResidentAction(ResidentVersionAction, frozen=True, kw_only=True, tag="start-resident"):
+    """An action that starts a modelled resident program, like `meshd resident run`."""
+
+    on: NodeSelector
+    """The nodes that are to run the program."""
+
+
+class UpdateResidentAction(ResidentVersionAction, frozen=True, kw_only=True, tag="update-resident"):
+    """An action that orders a resident program's next version, like `meshd resident update`."""
+
+    on: NodeSelector = ()
+    """Further nodes that are to run the program."""
+
+
+class StopResidentAction(_ResidentAction, frozen=True, kw_only=True, tag="stop-resident"):
+    """An action that stops a resident program, like `meshd resident stop`.
+
+    At a node other than the one that has started the program, it stops only that node's copy.
+    """
+
+
+ResidentAction: TypeAlias = StartResidentAction | UpdateResidentAction | StopResidentAction
