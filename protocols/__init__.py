@@ -24,6 +24,7 @@ docs/reference/protocol.md.
 | packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
 | port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | ports "standing.*"         | StandingOrder, StandingStop, StandingReport, ResultsCollected   |
+| port "node.resident"       | ResidentOrder, ResidentReport, ResidentReportSeen               |
 | port "node.certificate"    | Renewal, RenewalAnswer                                          |
 | packet port "report"       | Undelivered, Backlog                                            |
 | packet port "parcel"       | Parcel, which batches payloads for several ports                |

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Container
 from dataclasses import dataclass
 
-from protocols.features import JOBS_3, SHARD_BATCHES, STREAMS, V4, V5, V6, V7, V8, WORKERS_2
+from protocols.features import JOBS_3, SHARD_BATCHES, STREAMS, V4, V5, V6, V7, V8, V9, WORKERS_2
 
 
 @dataclass(frozen=True, eq=False)
@@ -184,6 +184,9 @@ Any other node remembers their refusals for as long as it holds the run, so the 
 
 TURN_ANSWERS = Ability(V8, is_assumed=True)
 """The node gives the turns of a service `$MESHD_ANSWERS`, and reports what they write there."""
+
+RESIDENT_PROGRAMS = Ability(V9, is_assumed=True)
+"""The node understands `ResidentOrder`."""
 
 TOKEN_REVOCATION = Ability(V6)
 """The node refuses revoked tokens."""

@@ -32,6 +32,7 @@ from protocols.letter import LetterMessage
 from protocols.link import Bye, Heartbeat, Hello, Instance
 from protocols.recovery import RecoveryMessage
 from protocols.renewal import RenewalMessage
+from protocols.resident import ResidentMessage
 from protocols.service import ServiceMessage
 from protocols.standing import StandingMessage
 from protocols.zones import ZoneMessage
@@ -186,6 +187,9 @@ CHILD: Codec[ChildMessage] = Codec(ChildMessage)
 
 STANDING: Codec[StandingMessage] = Codec(StandingMessage)
 """The codec for payloads on the packet ports "standing.order" and "standing.outcome"."""
+
+RESIDENT: Codec[ResidentMessage] = Codec(ResidentMessage)
+"""The codec for payloads on the packet port "node.resident"."""
 
 HEALTH: Codec[HealthNotice] = Codec(HealthNotice)
 """The codec for payloads on packet port "lattice.health", which report a node's problems."""

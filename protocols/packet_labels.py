@@ -40,6 +40,7 @@ class PacketLabel(StrEnum):
     RECEIPTS = "r"
     RECOVERY = "R"
     REPLICATION = "g"
+    RESIDENTS = "rs"
     ROLL_CALLS = "z"
     RUN_QUERIES = "rq"
     SCHEDULER = "y"

@@ -29,6 +29,8 @@ class OwnerKind(StrEnum):
     """The program of a standing job on its origin."""
     DUTY = "standing-program"
     """The programs of a standing job on one of its members."""
+    RESIDENT = "resident-program"
+    """The versions of a resident program, on its origin or on a node that runs it."""
     SKY = "sky"
     """The versions of the sky."""
     MODEL = "model"

@@ -91,6 +91,7 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.recovery.recovery import JobRecovery
+from meshd.scheduler.residents.residents import Residents
 from meshd.scheduler.services.calls import ServiceCalls
 from meshd.scheduler.services.guarded.leader import GuardedServices
 from meshd.scheduler.services.unguarded import Services
@@ -322,6 +323,7 @@ class Node:
         self.standing_member = StandingMember(
             context, self.scheduler, self.trust, self.files, self.blobs
         )
+        self.residents = Residents(context, self.trust, self.config.work)
         self.publications = Publications(
             context, self.scheduler, self.files, self.listings, self._expects_peers
         )
@@ -334,6 +336,7 @@ class Node:
             self.blobs.pins,
             self.standing_member,
             self.config.store_bytes,
+            self.residents.member,
         )
 
     def _use_only(self, parts: tuple[Part, ...]) -> None:
@@ -397,6 +400,7 @@ class Node:
             self.service_calls,
             self.requests,
             self.context.absences,
+            self.residents,
             *([self.roll_calls] if self.roll_calls else []),
         )
 

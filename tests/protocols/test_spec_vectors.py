@@ -31,13 +31,14 @@ from protocols import certificate as certificates
 from protocols import client, files, join, receipt, record, renewal, serve, standing, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
-from protocols.codecs import HEALTH, RECOVERY, SERVICE_CALLS
+from protocols.codecs import HEALTH, RECOVERY, RESIDENT, SERVICE_CALLS
 from protocols.forward import MAC_BYTES, Backlog, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
 from protocols.health import HealthNotice
 from protocols.link import PROTOCOL, VERSION
 from protocols.record import DOMAIN, Statement
 from protocols.recovery import RecoveryMessage
+from protocols.resident import ResidentMessage
 from protocols.service import ServiceMessage
 from protocols.tag import mark_of, tag_of
 from protocols.types import NodeId
@@ -60,6 +61,7 @@ CODECS = (
     HEALTH,
     RECOVERY,
     SERVICE_CALLS,
+    RESIDENT,
 )
 """The codecs of all channels that the specification describes."""
 
@@ -99,6 +101,7 @@ def kinds() -> dict[str, Any]:
             files.FileMessage,
             RecoveryMessage,
             ServiceMessage,
+            ResidentMessage,
         ),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )

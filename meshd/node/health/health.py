@@ -35,6 +35,7 @@ from meshd.node.health.own_problems import OwnProblems, clipped
 from meshd.node.health.reporter import NO_PROBLEMS, Reporter
 from meshd.orbits.sky.timescale import DAY, format_time
 from meshd.routing.router import Router
+from meshd.scheduler.residents.member import ResidentMember
 from meshd.scheduler.standing.member import StandingMember
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.certificate import CertificateRevocation, Revocations
@@ -111,12 +112,14 @@ class Health(DeadlineReporter):
         pins: PinSet,
         member: StandingMember,
         store_bytes: int,
+        residents: ResidentMember,
     ) -> None:
         self._me = router.directory.me
         self._router = router
         self._trust = trust
         self._pins = pins
         self._member = member
+        self._residents = residents
         self._store_bytes = store_bytes
         self._own = OwnProblems(router.steady)
         self._others = Dossiers(self._me, router.steady, trust, self._listed_name)
@@ -442,6 +445,7 @@ class Health(DeadlineReporter):
         if self._is_urged or (at is not None and at <= now):
             self._is_urged = False
             origins = [duty.row.origin for duty in self._member.view()]
+            origins += [copy.row.origin for copy in self._residents.installed()]
             effects = self._reporter.publish(report, shown_for_ns, origins, now)
             if report.problems:
                 self._own.on_reported(now)

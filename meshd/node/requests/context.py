@@ -21,6 +21,7 @@ from meshd.scheduler.jobs.outputs.predecessors import Predecessors
 from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.recovery.recovery import JobRecovery
+from meshd.scheduler.residents.residents import Residents
 from meshd.scheduler.services.calls import ServiceCalls
 from meshd.scheduler.services.guarded.leader import GuardedServices
 from meshd.scheduler.services.unguarded import Services
@@ -70,6 +71,7 @@ class AskedNode(Protocol):
     service_calls: ServiceCalls
     standing: StandingOrigin
     standing_member: StandingMember
+    residents: Residents
     publications: Publications
     recovery: JobRecovery
     predecessors: Predecessors

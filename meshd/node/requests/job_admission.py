@@ -106,6 +106,9 @@ def resolve_spec(context: RequestContext, spec: JobSpec, job: str | None = None)
         InputError: "bad-job" if this node cannot take the job.
         NotFound: If the job names an unknown job or operator.
     """
+    if spec.resident:
+        message = "only a resident program can have 'resident'; start one with: meshd resident run"
+        raise InputError("bad-job", message)
     if faults := _size_faults(context, spec):
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
     _check_prefix(context, spec)
@@ -266,7 +269,7 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
     for node in dict.fromkeys(spec.placement.nodes) or members:
         if node in members and refusal(node):
             continue
-        if reason := _lacking_setting(context, node, work.kind):
+        if reason := lacking_setting(context, node, work.kind):
             reasons.append(f"{context.names.name_of(node)} {reason}")
         elif (able := able + 1) >= copies:
             return
@@ -277,7 +280,7 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
     raise MeshError("no-candidates", "; ".join([message, *sorted(reasons)[:_MISSING_MAX]]))
 
 
-def _lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
+def lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
     """Say which setting keeps a node from running a kind of work for this node, or return ""."""
     member = context.node.router.directory.members.get(node)
     idle = context.node.scheduler.loads.idle_beacon(node)

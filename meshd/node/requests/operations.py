@@ -19,9 +19,18 @@ from meshd.core.operator_requests import (
     StopService,
     StopStanding,
 )
+from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.core.service_calls import CallService
 from meshd.core.started_services import ListStartedServices
-from meshd.node.requests import drains, outages, service_calls, services, standing, started_services
+from meshd.node.requests import (
+    drains,
+    outages,
+    residents,
+    service_calls,
+    services,
+    standing,
+    started_services,
+)
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.procedure import Procedure
 
@@ -30,6 +39,9 @@ PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]
     StopStanding: standing.stop,
     ReleaseStanding: standing.release,
     RemoveStanding: standing.remove,
+    StartResident: residents.start,
+    StopResident: residents.stop,
+    RemoveResident: residents.remove,
     StartService: services.start,
     AskService: services.ask,
     StopService: services.stop,

@@ -40,6 +40,7 @@ from meshd.core import (
     Persist,
     ReplicaLoadChanged,
     ReportJob,
+    ResidentLoadChanged,
     RosterLoaded,
     RoutesChanged,
     RowsRead,
@@ -470,7 +471,13 @@ class Scheduler:
         runner = self.runner
         replicator = self.replicator
         match event:
-            case Draining() | DrainChanged() | OutagesChanged() | ReplicaLoadChanged():
+            case (
+                Draining()
+                | DrainChanged()
+                | OutagesChanged()
+                | ReplicaLoadChanged()
+                | ResidentLoadChanged()
+            ):
                 return self._on_capacity_changed(event, now)
             case StatementAccepted(body=Revocations() | CertificateRevocation()):
                 return [
@@ -516,7 +523,9 @@ class Scheduler:
         return [*effects, *self.host.delete_restored(now)] if self.host else effects
 
     def _on_capacity_changed(
-        self, event: Draining | DrainChanged | OutagesChanged | ReplicaLoadChanged, now: Instant
+        self,
+        event: Draining | DrainChanged | OutagesChanged | ReplicaLoadChanged | ResidentLoadChanged,
+        now: Instant,
     ) -> list[Effect]:
         match event:
             case Draining(until=until):
@@ -526,8 +535,8 @@ class Scheduler:
                 return []
             case OutagesChanged():
                 return self.runner.on_outages_changed(now)
-            case ReplicaLoadChanged(slots=slots):
-                return self.runner.on_replica_load(slots, now)
+            case ReplicaLoadChanged() | ResidentLoadChanged():
+                return self.runner.on_replica_load(event.slots, now, type(event).__name__)
 
     def _on_order(
         self, event: JobSubmitted | JobRetried | JobCancelled | JobForgotten, now: Instant

@@ -13,7 +13,7 @@ from typing import Literal, TypeAlias
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec, ShardSpec
 
-DerivedWork: TypeAlias = Literal["a service", "a standing job", "an executor"]
+DerivedWork: TypeAlias = Literal["a service", "a standing job", "an executor", "a resident program"]
 """A kind of work other than an ordinary job, as messages name it."""
 
 
@@ -162,9 +162,32 @@ JOB_KEYS: dict[str, KeyRow] = {
         service=KeyRule("ignored", "a turn's output is its state"),
         standing=KeyRule("ignored", "a result travels only when it is complete"),
     ),
+    "resident": _for_all(KeyRule("invalid", "only a resident program can", code="bad-job")),
     "keep_going": _for_all(KeyRule("ignored", "each of its jobs has only one shard")),
 }
 """The row of every key of `JobSpec`, and of its shard, its placement and its limits."""
+
+_RESIDENT_KEYS: dict[str, KeyRule | None] = {
+    **dict.fromkeys(("name", "resident", "shards.command", "files", "parts", "env", "python")),
+    **dict.fromkeys(("environments", "image", "user", "entrypoint", "shm_mb", "network")),
+    **dict.fromkeys(("limits.memory_mb", "limits.reserved_mb", "limits.scratch_mb")),
+    **dict.fromkeys(("kind", "model"), KeyRule("invalid", "it is a function or a command")),
+    "shards": JOB_KEYS["shards"]["a standing job"],
+    "guardians": JOB_KEYS["guardians"]["a standing job"],
+}
+"""The keys that a resident program honours, with None, and those with a rule of their own."""
+
+
+def _rule_for(key: str, work: DerivedWork) -> KeyRule | None:
+    """Return a key's rule. A resident program cannot have what a standing job cannot have."""
+    if work != "a resident program":
+        return JOB_KEYS[key].get(work)
+    if key in _RESIDENT_KEYS:
+        return _RESIDENT_KEYS[key]
+    standing = JOB_KEYS[key].get("a standing job")
+    reason = "it is one lasting process on each node, without a slot, an input or a result"
+    return KeyRule(standing.verdict if standing else "ignored", reason)
+
 
 _DEFAULTS = JobSpec("", "command", (ShardSpec(),))
 """A job that sets no optional key."""
@@ -193,8 +216,8 @@ def key_fault(spec: JobSpec, work: DerivedWork) -> str:
 
 def _broken_rules(spec: JobSpec, work: DerivedWork) -> Iterator[tuple[KeyRule, str]]:
     """Yield the rule and a message for each key that is set, but that the work does not honour."""
-    for key, row in JOB_KEYS.items():
-        if (rule := row.get(work)) is None:
+    for key in JOB_KEYS:
+        if (rule := _rule_for(key, work)) is None:
             continue
         value = _value(spec, key)
         if value is False or value in ("", _value(_DEFAULTS, key)) or rule.unless(spec):

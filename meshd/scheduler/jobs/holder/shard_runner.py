@@ -143,6 +143,7 @@ class ShardRunner:
         self._runs: dict[str, HeldShard] = {}
         """The running shards, by the ids under which workers know them."""
         self.stopped = StoppedRuns()
+        self._slotless_loads: dict[str, float] = {}
         self._job_deadlines: Timers[Lease] = Timers()
         self._gaps = gaps
         self.renewals = Renewals(me, context.directory, gaps)
@@ -555,8 +556,10 @@ class ShardRunner:
         """Hand back the shards that an outage would interrupt, and start others in their slots."""
         return self._start(now) if self._outages.may_stop(self._me) else []
 
-    def on_replica_load(self, slots: float, now: Instant) -> list[Effect]:
-        """Count the computing of model replicas in the node's load and power. It blocks no slot."""
+    def on_replica_load(self, slots: float, now: Instant, source: str = "") -> list[Effect]:
+        """Count model replicas or resident programs in the load and power. They block no slot."""
+        self._slotless_loads[source] = slots
+        slots = sum(self._slotless_loads.values())
         self.supply.set_replica_load(min(slots, self.policy.slots), now)
         self.bidder.set_replica_load(slots, now)
         return self._start(now)

@@ -1,0 +1,227 @@
+"""The requests that start, update, stop and remove resident programs."""
+
+from __future__ import annotations
+
+import re
+from fnmatch import fnmatchcase
+
+from msgspec import UNSET, msgpack
+from msgspec.structs import replace
+
+from meshd.base.names import some_names
+from meshd.core import ResidentCommanded
+from meshd.core.answers import RequestResult
+from meshd.core.residents import RemoveResident, StartResident, StopResident
+from meshd.node.requests.context import RequestContext
+from meshd.node.requests.job_admission import admit, decode_spec, lacking_setting
+from meshd.node.requests.procedure import Procedure
+from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.job_keys import check_keys
+from meshd.scheduler.residents.member import RESIDENTS_MAX
+from meshd.scheduler.residents.origin import NODES_MAX, PROGRAMS_MAX
+from meshd.scheduler.residents.peers import operator_refusal
+from meshd.scheduler.residents.rollout import Rollout
+from protocols import abilities
+from protocols.bounds import LETTER_BYTES_MAX, NANOSECONDS_MAX
+from protocols.errors import InputError, MeshError, NotFound
+from protocols.jobspec import JobSpec, ResidentSpec
+from protocols.resident import RESIDENT_NAME
+from protocols.types import NodeId
+
+_CANARY_RANKS = {
+    "running": 0,
+    "rolled-back": 0,
+    "proving": 1,
+    "backoff": 1,
+    "stopped": 1,
+    "fetching": 2,
+    "ordered": 2,
+}
+"""The states of the nodes that make good canaries. Those of rank 0 have a version to return to."""
+
+_UNFIT = 3
+"""The rank of a node that refuses the program or has stopped it, and so would prove nothing."""
+
+
+def start(context: RequestContext, request: StartResident) -> Procedure[RequestResult]:
+    """Start or update a resident program. Each node gets it at its next contact."""
+    context.facts.check_store()
+    given = decode_spec(request.spec)
+    warnings = check_keys(given, "a resident program")
+    spec = admit(context, replace(given, resident=UNSET))
+    spec = replace(spec, resident=given.resident or ResidentSpec())
+    rollout = _updated_rollout(context, request)
+    present = rollout.members if rollout else []
+    nodes = tuple(dict.fromkeys((*present, *request.nodes)))
+    request = replace(request, spec=msgpack.encode(spec), nodes=nodes)
+    _check_request(context, request)
+    added = (node for node in nodes if node not in present and _is_named(context, request, node))
+    required = [*added, *request.canaries]
+    unable = {node: why for node in nodes if (why := _inability(context, node, spec))}
+    for node, why in unable.items():
+        message = f"{context.names.name_of(node)} cannot run this resident program: {why}"
+        if node in required or len(unable) == len(nodes):
+            raise MeshError("no-candidates", message)
+        warnings.append(message)  # An earlier choice of nodes must not block all later updates.
+    _check_room(context, request.name, required)
+    able = [node for node in nodes if node not in unable]
+    request = replace(request, nodes=tuple(able))
+    if rollout is not None:
+        warnings += _update_warnings(context, rollout)
+        if not request.canaries and (rollout.row.previous or rollout.is_new_version(spec)):
+            request = replace(request, canaries=(_default_canary(context, rollout, able),))
+    yield ResidentCommanded(request)
+    return RequestResult(warnings=tuple(warnings))
+
+
+def stop(context: RequestContext, request: StopResident) -> Procedure[RequestResult]:
+    """Stop a program on each of its nodes at the next contact, or on this node at once."""
+    here = _is_local(context, request)
+    yield ResidentCommanded(replace(request, here=here))
+    return RequestResult(warnings=_namesake_warnings(context, request.name))
+
+
+def remove(context: RequestContext, request: RemoveResident) -> Procedure[RequestResult]:
+    """Delete a program that has been told to stop, with its folders."""
+    name = request.name
+    residents = context.node.residents
+    here = _is_local(context, request)
+    now = context.clock.now()
+    views = residents.member.views(now) if here else [residents.find(name, now)]
+    if not any(view.is_stopped for view in views if view.name == name):
+        message = f"{name} is running; stop it first with: meshd resident stop {name}"
+        raise MeshError("not-finished", message + (" --here" if request.here else ""))
+    yield ResidentCommanded(replace(request, here=here))
+    return RequestResult(warnings=_namesake_warnings(context, name))
+
+
+def _is_local(context: RequestContext, request: StopResident | RemoveResident) -> bool:
+    """Return whether a request means only this node's copy, or raise "unknown-resident"."""
+    residents = context.node.residents
+    name = request.name
+    if not request.here:
+        return residents.find(name, context.clock.now()).origin != context.me
+    if all(copy.row.name != name for copy in residents.member.installed()):
+        message = f"this node has no copy of a resident program {name!r}; see: meshd resident ls"
+        raise NotFound("unknown-resident", message)
+    return True
+
+
+def _namesake_warnings(context: RequestContext, name: str) -> tuple[str, ...]:
+    return tuple(
+        f"the program {name} that {context.names.name_of(copy.row.origin)} has started still runs "
+        f"on this node; stop it with: meshd resident stop {name} --here"
+        for copy in context.node.residents.member.installed()
+        if copy.row.name == name and copy.row.is_active and copy.row.origin != context.me
+    )
+
+
+def _updated_rollout(context: RequestContext, request: StartResident) -> Rollout | None:
+    """Return the program that a request updates, or None if it may start a new one."""
+    name = request.name
+    residents = context.node.residents
+    rollout = residents.origin.get(name)
+    if request.updates and rollout is None:
+        view = residents.find(name, context.clock.now())
+        message = f"{name} was started by {context.names.name_of(view.origin)}; update it there"
+        if view.is_removed:
+            message = f"{name} has been removed; start it again with: meshd resident run"
+        raise NotFound("unknown-resident", message)
+    if not request.updates and rollout is not None:
+        advice = f"choose another name, or use: meshd resident update {name}"
+        raise MeshError("resident-exists", f"a resident program {name} exists; {advice}")
+    if rollout is None and residents.origin.is_full:
+        message = f"this daemon has started {PROGRAMS_MAX} resident programs already"
+        raise MeshError("resident-full", f"{message}; remove one with: meshd resident rm NAME")
+    return rollout
+
+
+def _is_named(context: RequestContext, request: StartResident, node: NodeId) -> bool:
+    """Return whether a request itself asks for a node, and not only a stored pattern."""
+    name = context.names.name_of(node)
+    return not request.updates or any(
+        each == node or fnmatchcase(name, each) for each in request.on
+    )
+
+
+def _check_request(context: RequestContext, request: StartResident) -> None:
+    """Raise "bad-job" if a program's name, size, number of nodes or canaries are invalid."""
+    if not re.match(RESIDENT_NAME, request.name):
+        rule = "use up to 28 letters, digits, - and _, and begin with a letter or digit"
+        fault = f"{request.name!r} is not a valid name for a resident program; {rule}"
+    elif len(request.spec) > LETTER_BYTES_MAX - 1_024:
+        size = f"the program takes {len(request.spec):,} bytes to describe"
+        fault = f"{size}, which does not fit in one packet; give it fewer files or variables"
+    elif not 0 < len(request.nodes) <= NODES_MAX:
+        limit = f"a resident program runs on 1 to {NODES_MAX:,} nodes"
+        fault = f"{limit}, not on {len(request.nodes):,}; change --on"
+    elif strangers := set(request.canaries) - set(request.nodes):
+        names = some_names(sorted(map(context.names.name_of, strangers)))
+        fault = f"a canary must be one of the program's nodes; add {names} with --on"
+    else:
+        return
+    raise InputError("bad-job", fault)
+
+
+def _inability(context: RequestContext, node: NodeId, spec: JobSpec) -> str:
+    """Return why a node cannot run a program, or "" if it can or its presence is unknown."""
+    router = context.node.router
+    member = router.directory.members.get(node)
+    if member is None:
+        return ""
+    if not router.directory.supports(node, abilities.RESIDENT_PROGRAMS):
+        return "its release is older than 0.9.0; upgrade it, or leave it out"
+    if code := operator_refusal(context.node.trust, context.me, node):
+        return f"it has no valid certificate from this node's operator ({code})"
+    idle = member.presence.idle
+    takes_commands = idle is not None and "command" in idle.kinds  # It needs no slot.
+    if not takes_commands and (setting := lacking_setting(context, node, "command")):
+        return f"it {setting}"
+    return PlacementConstraints(router).permanent_check(spec, spec)(node)
+
+
+def _check_room(context: RequestContext, name: str, nodes: list[NodeId]) -> None:
+    """Refuse a program for which a node is known to have no room. Other nodes refuse it later."""
+    residents = context.node.residents
+    own_code = residents.member.room_refusal(context.me, name)
+    if context.me in nodes and own_code == "resident-exists":
+        advice = f"choose another name, or use: meshd resident stop {name} --here"
+        raise MeshError("resident-exists", f"this node runs {name} for another node; {advice}")
+    running = [each for each in residents.origin.rollouts.values() if each.goal == "run"]
+    for node in nodes:
+        states = {each.name: each.state_of(node) for each in running if node in each.nodes}
+        count = sum(state not in ("stopped-locally", "removing") for state in states.values())
+        if name not in states and (count >= RESIDENTS_MAX or (node == context.me and own_code)):
+            message = f"{context.names.name_of(node)} has {RESIDENTS_MAX} resident programs already"
+            raise MeshError("resident-full", f"{message}; stop one with: meshd resident stop NAME")
+
+
+def _update_warnings(context: RequestContext, rollout: Rollout) -> list[str]:
+    """Name the nodes on which an update may not do what its user expects."""
+    adopted = [node for node in rollout.members if not rollout.nodes[node].chosen_at]
+    stopped = [node for node in rollout.members if rollout.state_of(node) == "stopped-locally"]
+    groups = {
+        "the update also goes to the nodes that have reported this program": adopted,
+        "where it was stopped locally, an update starts it only after `meshd resident rm`": stopped,
+    }
+    return [
+        f"{text}: {some_names(sorted(map(context.names.name_of, nodes)))}"
+        for text, nodes in groups.items()
+        if nodes
+    ]
+
+
+def _default_canary(context: RequestContext, rollout: Rollout, nodes: list[NodeId]) -> NodeId:
+    """Return the running node with the earliest contact, or else the next best of `nodes`."""
+    router = context.node.router
+    now = context.clock.now()
+
+    def rank(node: NodeId) -> tuple[bool, int, int, str]:
+        report = rollout.nodes[node].report if node in rollout.nodes else None
+        path = router.predict(context.me, node, now)
+        is_absent = path is None or context.node.membership.verdict(node) in ("left", "gone")
+        state_rank = _CANARY_RANKS.get(report.state if report else "ordered", _UNFIT)
+        arrival = path.arrive if path else NANOSECONDS_MAX
+        return is_absent or state_rank == _UNFIT, state_rank, arrival, context.names.name_of(node)
+
+    return min(nodes, key=rank)

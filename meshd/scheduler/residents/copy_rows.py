@@ -1,0 +1,116 @@
+"""The stored state of one node's copy of a resident program."""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.core import RunResident, RunShard
+from meshd.core.rows import RowKind, RowPolicy, packed
+from protocols.bounds import WORK_NS_MAX
+from protocols.certificate import Certificate
+from protocols.jobspec import JobSpec, ResidentSpec, RunOptions
+from protocols.resident import Goal, ResidentName
+from protocols.types import Cid, Duration, Instant, NodeId
+
+
+class Version(msgspec.Struct, frozen=True, array_like=True):
+    """One version of a program. An origin that has lost its state may use a number twice."""
+
+    number: int
+    spec: JobSpec
+    options: RunOptions
+    """The job's options, with the image for this node's platform only."""
+
+    @property
+    def settings(self) -> ResidentSpec:
+        return self.spec.resident or ResidentSpec()
+
+    @property
+    def cids(self) -> list[Cid]:
+        """The blobs that this node needs in order to run the version."""
+        return [*(file.cid for file in self.spec.files), *self.options.cids]
+
+    def run_order(self, program: str, name: str, run: str) -> RunResident:
+        """Return the effect that starts a process of this version."""
+        limits = self.spec.limits
+        shard = RunShard(
+            run=run,
+            kind="command",
+            model=None,
+            inputs=(),
+            command=self.spec.shards[0].command,
+            wall_ns=WORK_NS_MAX,
+            memory_bytes=limits.memory_mb << 20,
+            output_bytes_max=limits.output_mb << 20,
+            estimate_ns=0,
+            files=tuple((file.path, file.cid) for file in self.spec.files),
+            given_options=self.options,
+            scratch_bytes_max=limits.scratch_mb << 20 if limits.scratch_mb else UNSET,
+        )
+        settings = replace(self.settings, ports=self.settings.ports or (name,))
+        return RunResident(program, name, self.number, settings, shard)
+
+
+class CopyRow(msgspec.Struct, array_like=True):
+    """The record of a program on a member. After a removal, it remains as a tombstone."""
+
+    origin: NodeId
+    name: ResidentName
+    stamp: Instant = 0
+    """The highest stamp of any order that was accepted. Orders up to it are ignored."""
+    goal: Goal = "stop"
+    ordered: int = 0
+    """The number of the version in that order."""
+    is_stopped_locally: bool = False
+    """Whether a user of this node has stopped the program, which no order overrides."""
+    is_discarded: bool = False
+    """Whether the folder is to be deleted as soon as the process has ended."""
+    program: str = ""
+    """The key of the program's folder and user, or "" if it has none."""
+    wanted: Version | None = None
+    """The latest version that was ordered."""
+    is_rejected: bool = False
+    """Whether `wanted` has been rolled back."""
+    current: Version | None = None
+    """The version that runs, or that waits for its restart."""
+    proven: Version | None = None
+    is_running: bool = False
+    """Whether a process is meant to be alive. At a start, it shows that the node has crashed."""
+    ran_ns: Duration = 0
+    """Time for which `current` had run without a failure before the node's orderly restart."""
+    failures: int = 0
+    """Number of consecutive failures of `current`."""
+    starts: int = 0
+    restarts: int = 0
+    """Number of failures of all versions, each of which leads to a restart."""
+    error: str = ""
+    log: str = ""
+    certificate: Certificate | None = None
+    """The origin's last known certificate, which may be revoked after the origin is forgotten."""
+
+    @property
+    def key(self) -> str:
+        return f"{COPY_ROW.prefix}{self.origin}/{self.name}"
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the program is meant to run."""
+        is_ended = self.is_stopped_locally or self.is_discarded
+        return self.goal == "run" and self.wanted is not None and not is_ended
+
+    @property
+    def target(self) -> Version | None:
+        """The version that should run once its files are here."""
+        return self.proven if self.is_rejected else self.wanted
+
+    @property
+    def cids(self) -> list[Cid]:
+        """The blobs to keep. Those of a rejected or superseded version are not among them."""
+        versions = (self.proven, self.current, self.target if self.is_active else None)
+        return list(dict.fromkeys(cid for each in versions if each for cid in each.cids))
+
+
+COPY_ROW = RowKind("resident-copy/", packed(CopyRow), RowPolicy.DATA)
+"""A `CopyRow`. The origin and the program's name follow the prefix."""

@@ -1,0 +1,439 @@
+"""The side of resident programs that runs them: it takes orders, fetches files and reports."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from meshd.base.waits import Backoff
+from meshd.core import (
+    BlobDamaged,
+    BlobFailed,
+    BlobWanted,
+    ClockStepped,
+    DeleteResidentFolder,
+    Effect,
+    EndResident,
+    Event,
+    Leaving,
+    OwnerKind,
+    Persist,
+    ProblemsFound,
+    ResidentEnded,
+    ResidentHeartbeat,
+    ResidentLogged,
+    ResidentStarted,
+    Started,
+    TimerFired,
+)
+from meshd.core.residents import RemoveResident, ResidentView, StopResident
+from meshd.core.trust.trust import Trust
+from meshd.network.context import NodeContext
+from meshd.network.courier import Courier
+from meshd.network.retries import RetryQueue
+from meshd.routing.tolerances import PROMPT
+from meshd.scheduler.jobs.coordinator.offers import options_of
+from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.job_keys import key_fault
+from meshd.scheduler.residents.copy_rows import COPY_ROW, CopyRow, Version
+from meshd.scheduler.residents.peers import node_view, operator_refusal
+from meshd.scheduler.residents.supervisor import Supervisor
+from meshd.scheduler.standing.courier import ANSWER_BACKOFF
+from meshd.scheduler.standing.member import FETCH_BACKOFF
+from meshd.scheduler.standing.origin import REFRESH_NS
+from protocols.jobspec import NO_OPTIONS, JobSpec
+from protocols.platforms import image_for
+from protocols.resident import ResidentMessage, ResidentOrder, ResidentReport, ResidentReportSeen
+from protocols.types import MINUTE, SECOND, Instant, NodeId
+
+RESIDENTS_MAX = 8
+"""Maximum number of resident programs that one node runs. More are refused as "resident-full"."""
+
+RECORDS_MAX = 256
+"""Maximum number of programs that a node remembers, including stopped and removed ones."""
+
+LOG_BACKOFF = Backoff(SECOND, 10 * MINUTE)
+"""Delay of a report whose only news is output. It doubles with each such report of a run."""
+
+
+@dataclass(slots=True, eq=False)
+class Copy:
+    """This node's copy of a program, with the progress of its downloads and its reports."""
+
+    supervisor: Supervisor
+    saved: CopyRow | None = None
+    """The row as it was last written."""
+    news: tuple[str, int] = ("", 0)
+    """The state and the number of restarts for which a report was last scheduled."""
+    reported_at: Instant = 0
+    """The `sent_at` of the latest report."""
+    is_acknowledged: bool = False
+    has_new_output: bool = False
+    log_reports: int = 0
+    fetch_at: Instant | None = None
+    """The time at which missing blobs are requested, or None if they have been."""
+    fetch_code: str = ""
+    """The reason why a download has last failed, or "" if none has."""
+    fetch_failures: int = 0
+
+    @property
+    def row(self) -> CopyRow:
+        return self.supervisor.row
+
+    def persist(self) -> Persist:
+        self.saved = replace(self.row)
+        return Persist(self.row.key, msgpack.encode(self.row))
+
+
+class ResidentMember:
+    """Runs the resident programs that origins have ordered, with or without contact to them.
+
+    Attributes:
+        copies: The programs by origin and name, with tombstones. Callers must not modify them.
+    """
+
+    def __init__(
+        self,
+        context: NodeContext,
+        trust: Trust,
+        policy: WorkPolicy,
+        courier: Courier[ResidentMessage],
+    ) -> None:
+        self._context = context
+        self._trust = trust
+        self._policy = policy
+        self._courier = courier
+        self.copies: dict[tuple[NodeId, str], Copy] = {}
+        self._reports: RetryQueue[Copy, ResidentMessage] = context.retry_queues.new(
+            courier, ANSWER_BACKOFF
+        )
+        self._booted_at: Instant = 0
+        self._sent_at: Instant = 0
+        self._is_leaving = False
+        self._crash_loops: list[str] = []
+
+    # --- queries ----------------------------------------------------------------------------------
+
+    def installed(self) -> list[Copy]:
+        """Return the copies that have not been removed."""
+        return [copy for copy in self.copies.values() if copy.row.program]
+
+    def run_of(self, program: str) -> str:
+        """Return the id of the present run of the program with a key, or "" if it has none."""
+        for copy in self.installed():
+            if copy.row.program == program and copy.supervisor.process:
+                return copy.supervisor.process.run
+        return ""
+
+    def views(self, now: Instant) -> list[ResidentView]:
+        """Return the programs on this node by name, a running one before its stopped namesakes."""
+        views = []
+        for copy in self.installed():
+            row = copy.row
+            own = node_view(self._context.router, self._context.me, self._describe(copy, now), 0)
+            spec = row.wanted.spec if row.wanted else None
+            views.append(
+                ResidentView(row.name, row.origin, row.ordered, spec, (), not row.is_active, (own,))
+            )
+        return sorted(views, key=lambda view: (view.name, view.is_stopped))
+
+    def next_deadline(self) -> Instant | None:
+        times = [self._reports.next_deadline()]
+        for copy in self.installed():
+            times += (copy.supervisor.next_deadline(), copy.fetch_at)
+        return min((at for at in times if at is not None), default=None)
+
+    def room_refusal(self, origin: NodeId, name: str) -> str:
+        """Return the code with which this node refuses a program because of its others, or ""."""
+        others = [
+            copy.row.name
+            for key, copy in self.copies.items()
+            if key != (origin, name) and (copy.row.is_active or copy.supervisor.process)
+        ]
+        if name in others:
+            return "resident-exists"
+        return "resident-full" if len(others) >= RESIDENTS_MAX else ""
+
+    def _settings_refusal(self, origin: NodeId, spec: JobSpec) -> str:
+        """Return the code with which this node's present settings forbid a program, or ""."""
+        if not self._policy.remote and origin != self._context.me:
+            return "remote-not-allowed"
+        features = advertised_by(self._context.router, self._context.me)
+        lacks_platform = spec.image and not image_for(spec.image, features)
+        return "kind-not-allowed" if lacks_platform or "command" not in self._policy.kinds else ""
+
+    # --- events -----------------------------------------------------------------------------------
+
+    def restore(self, started: Started, now: Instant) -> None:
+        """Reload the programs. They start at the first timer, when the whole node is restored."""
+        self._booted_at = now
+        for _, row in COPY_ROW.read(started.rows):
+            self._add(row).supervisor.on_boot(now)
+        for copy in self.installed():
+            copy.fetch_at = now
+            self._hold(copy.row)
+
+    def _add(self, row: CopyRow) -> Copy:
+        def can_run(version: Version) -> bool:
+            is_refused = self._is_leaving or self._settings_refusal(row.origin, version.spec)
+            return not is_refused and not self._context.holds.absent(version.cids)
+
+        copy = self.copies[row.origin, row.name] = Copy(Supervisor(row, can_run))
+        return copy
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        """Process an event that may concern any of the programs."""
+        self._is_leaving |= isinstance(event, Leaving)
+        copies = self.installed()
+        for copy in copies:
+            self._on_process_event(copy, event, now)
+            self._on_node_event(copy, event, now)
+        effects = self._review(copies, now)
+        due = self._reports.due(now) if isinstance(event, TimerFired) else ()
+        return [*(effect for copy in due for effect in self._report(copy, now)), *effects]
+
+    def _on_process_event(self, copy: Copy, event: Event, now: Instant) -> None:
+        if (process := copy.supervisor.process) is None:
+            return
+        match event:
+            case ResidentStarted(run=process.run):
+                process.started_at = process.heartbeat_at = now
+                copy.log_reports = 0
+            case ResidentHeartbeat(run=process.run):
+                process.heartbeat_at = now
+            case ResidentEnded(run=process.run):
+                copy.supervisor.on_ended(event.message, now)
+            case ResidentLogged(run=process.run):
+                copy.supervisor.log(event.text)
+                if copy.is_acknowledged and not copy.has_new_output:
+                    self._report_output(copy, now)
+                copy.has_new_output = True
+
+    def _on_node_event(self, copy: Copy, event: Event, now: Instant) -> None:
+        match event:
+            case Leaving():
+                copy.supervisor.on_leaving(now)
+            case ClockStepped(by_ns=by_ns):
+                copy.supervisor.on_clock_step(by_ns)
+            case BlobDamaged(cid=cid) if cid in copy.row.cids:
+                copy.fetch_at = now
+            case BlobFailed(cid=cid) if cid in copy.row.cids and copy.fetch_at is None:
+                copy.fetch_code = event.code
+                copy.fetch_at = now + FETCH_BACKOFF.delay_ns(copy.fetch_failures)
+                copy.fetch_failures += 1
+
+    def on_presence(self, node: NodeId, now: Instant) -> list[Effect]:
+        """Report to an origin that may have lost its disk, or apply this node's new features."""
+        copies = [copy for copy in self.installed() if node in (copy.row.origin, self._context.me)]
+        for copy in copies:
+            if copy.is_acknowledged and node == copy.row.origin:
+                self._report_soon(copy, now)
+        return self._review(copies, now)
+
+    def on_command(self, request: StopResident | RemoveResident, now: Instant) -> list[Effect]:
+        """Stop the programs with a name on this node, or remove those that are stopped."""
+        copies = [copy for copy in self.installed() if copy.row.name == request.name]
+        for copy in copies:
+            if isinstance(request, StopResident):
+                copy.row.is_stopped_locally = True
+            elif not copy.row.is_active:
+                copy.row.is_discarded = True
+        return self._review(copies, now)
+
+    # --- orders -----------------------------------------------------------------------------------
+
+    def on_order(self, origin: NodeId, order: ResidentOrder, now: Instant) -> list[Effect]:
+        """Follow an order unless a later one is known, and answer with a report.
+
+        A stop is stored even for an unknown program, because it may have overtaken the start.
+        """
+        copy = self.copies.get((origin, order.name))
+        is_new = copy is None or order.stamp > copy.row.stamp
+        if is_new and (code := self._refusal(origin, order)):
+            report = ResidentReport(order.name, self._booted_at, self._next_time(now), code, 0)
+            report = self._describe(copy, report.sent_at) if copy else report
+            refused = replace(report, state=code, stamp=order.stamp, goal=None)
+            return [self._courier.send(origin, refused, now)]
+        effects = [] if copy else self._evict_tombstone()
+        copy = copy or self._add(CopyRow(origin, order.name))
+        # An order that arrives during a removal is taken when it is retransmitted.
+        if is_new and not copy.row.is_discarded:
+            copy.supervisor.on_order(order, self._version_in(order))
+            copy.fetch_code = ""
+            copy.fetch_failures = 0
+        copy.fetch_at = now
+        self._report_soon(copy, now)
+        return [*effects, *self._review([copy], now)]
+
+    def _refusal(self, origin: NodeId, order: ResidentOrder) -> str:
+        """Return the code with which a new order is refused, or "" if it is accepted."""
+        is_known = (origin, order.name) in self.copies
+        code = operator_refusal(self._trust, self._context.me, origin)
+        if not is_known and len(self.installed()) >= RECORDS_MAX:
+            code = code or "resident-full"
+        if order.goal != "run":
+            done = "stopped" if order.goal == "stop" else "removed"
+            return done if code and not is_known else ""
+        spec = order.spec
+        if code or spec is None:
+            return code or "missing"
+        if not spec.resident or key_fault(spec, "a resident program"):
+            return "bad-job"
+        return self._settings_refusal(origin, spec) or self.room_refusal(origin, order.name)
+
+    def _version_in(self, order: ResidentOrder) -> Version | None:
+        if order.goal != "run" or order.spec is None:
+            return None
+        features = advertised_by(self._context.router, self._context.me)
+        options = options_of(order.spec, order.spec.shards[0], features)
+        return Version(order.version, order.spec, options or NO_OPTIONS)
+
+    def _evict_tombstone(self) -> list[Effect]:
+        """Forget the oldest removed program if there is no room for another record."""
+        if len(self.copies) < RECORDS_MAX:
+            return []
+        tombstones = (copy.row for copy in self.copies.values() if not copy.row.program)
+        oldest = min(tombstones, key=lambda row: row.stamp)
+        self._reports.remove(self.copies.pop((oldest.origin, oldest.name)))
+        return [Persist(oldest.key, None)]
+
+    # --- processes and their files ----------------------------------------------------------------
+
+    def _review(self, copies: list[Copy], now: Instant) -> list[Effect]:
+        """Let the supervisors act, and put their effects in order around the commit.
+
+        A start follows the commit that counts it. Ending a process or deleting a folder does not
+        wait, so both work on a full disk. Downloads come last, as one may complete at once.
+        """
+        before: list[Effect] = []
+        after: list[Effect] = []
+        for copy in copies:
+            self._stop_if_revoked(copy.row)
+            actions = copy.supervisor.review(now)
+            after += self._record(copy, now)
+            process = copy.supervisor.process
+            for action in actions:
+                # An end must not overtake a start that may still be waiting for its commit.
+                can_end = isinstance(action, EndResident) and process and process.started_at
+                is_urgent = can_end or isinstance(action, DeleteResidentFolder)
+                (before if is_urgent else after).append(action)
+        downloads = [effect for copy in copies for effect in self._fetch(copy, now)]
+        return [*before, *after, *self._find_crash_loops(), *downloads]
+
+    def _record(self, copy: Copy, now: Instant) -> list[Effect]:
+        """Report and store what has changed. Output alone is not worth a commit."""
+        row = copy.row
+        news = (self._state(copy), row.restarts)
+        if news != copy.news:
+            copy.news = news
+            self._report_soon(copy, now)
+        if copy.saved and replace(copy.saved, log=row.log) == row:
+            return []
+        self._hold(row)
+        return [copy.persist()]
+
+    def _hold(self, row: CopyRow) -> None:
+        self._context.holds.declare(OwnerKind.RESIDENT, (row.name, row.origin), row.cids)
+
+    def _stop_if_revoked(self, row: CopyRow) -> None:
+        row.certificate = self._trust.certificates.get(row.origin, row.certificate)
+        if row.goal == "run" and self._is_revoked(row):
+            row.goal = "stop"
+            row.error = "the node that started it has been revoked"
+
+    def _is_revoked(self, row: CopyRow) -> bool:
+        return row.certificate is not None and self._trust.has_revoked(row.certificate)
+
+    def _fetch(self, copy: Copy, now: Instant) -> list[Effect]:
+        if copy.fetch_at is None or now < copy.fetch_at:
+            return []
+        copy.fetch_at = None
+        row = copy.row
+        wait_ns = self._context.pace.stretch(FETCH_NS)
+        missing = self._context.holds.absent(row.cids) if row.is_active else []
+        return [BlobWanted(cid, row.origin, wait_ns, owner=OwnerKind.RESIDENT) for cid in missing]
+
+    def _find_crash_loops(self) -> list[Effect]:
+        names = sorted(c.row.name for c in self.copies.values() if c.supervisor.is_crash_looping)
+        if names == self._crash_loops:
+            return []
+        self._crash_loops = names
+        problem = ("resident-crash-loop", f"a resident program keeps failing: {', '.join(names)}")
+        return [ProblemsFound("residents", (problem,) if names else ())]
+
+    # --- reports ----------------------------------------------------------------------------------
+
+    def on_seen(self, origin: NodeId, seen: ResidentReportSeen, now: Instant) -> None:
+        """End the retransmission of a report, or correct an old one that has arrived after it."""
+        copy = self.copies.get((origin, seen.name))
+        if copy is None:
+            return
+        if seen.sent_at != copy.reported_at:
+            if copy.is_acknowledged:
+                self._report_soon(copy, now)
+            return
+        copy.is_acknowledged = True
+        if not copy.row.program:
+            self._reports.remove(copy)
+        elif copy.has_new_output:
+            self._report_output(copy, now)
+        else:  # The origin asks sooner, unless it has lost its disk.
+            self._reports.add(copy, now + 2 * REFRESH_NS)
+
+    def _report_soon(self, copy: Copy, now: Instant) -> None:
+        copy.is_acknowledged = False
+        copy.reported_at = 0
+        self._reports.add(copy, now)
+
+    def _report_output(self, copy: Copy, now: Instant) -> None:
+        self._reports.add(copy, now + LOG_BACKOFF.delay_ns(copy.log_reports))
+        copy.log_reports += 1
+
+    def _report(self, copy: Copy, now: Instant) -> list[Effect]:
+        """Send a report once its state is on disk, or else wait for the next contact."""
+        origin = copy.row.origin
+        copy.is_acknowledged = False
+        if self._is_revoked(copy.row) and origin != self._context.me:
+            self._reports.remove(copy)
+            return []
+        departure = self._courier.departure(origin, now)
+        if PROMPT.stretched(self._context.pace).is_gap(departure - now):
+            self._reports.defer(copy, origin, departure, now)
+            return []
+        copy.has_new_output = False
+        copy.reported_at = self._next_time(now)
+        report = self._describe(copy, copy.reported_at)
+        return [copy.persist(), *self._reports.send(copy, [origin], report, now)]
+
+    def _next_time(self, now: Instant) -> Instant:
+        self._sent_at = max(now, self._sent_at + 1)
+        return self._sent_at
+
+    def _describe(self, copy: Copy, at: Instant) -> ResidentReport:
+        row = copy.row
+        return ResidentReport(
+            name=row.name,
+            booted_at=self._booted_at,
+            sent_at=at,
+            state=self._state(copy),
+            stamp=row.stamp,
+            goal=row.goal,
+            ordered=row.ordered,
+            version=row.current.number if row.current else 0,
+            restarts=row.restarts,
+            error=row.error,
+            log=row.log,
+        )
+
+    def _state(self, copy: Copy) -> str:
+        row = copy.row
+        if row.is_active and row.target is not None:
+            if code := self._settings_refusal(row.origin, row.target.spec):
+                return code
+            if self._context.holds.absent(row.target.cids):
+                return copy.fetch_code or "fetching"
+        return copy.supervisor.state

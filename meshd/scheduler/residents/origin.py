@@ -1,0 +1,251 @@
+"""The side of resident programs that a user talks to: it delivers orders and keeps the reports.
+
+As with standing jobs, an order is soft state. It is retransmitted until it is answered, and
+repeated when its node restarts, so a node that has lost its disk gets the program again.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+
+from msgspec.structs import replace
+
+from meshd.core import BlobWanted, Effect, Note, OwnerKind, Persist, Started
+from meshd.core.residents import RemoveResident, ResidentView, StartResident, StopResident
+from meshd.core.trust.trust import Trust
+from meshd.network.context import NodeContext
+from meshd.network.courier import Courier
+from meshd.network.retries import RetryQueue
+from meshd.scheduler.jobs.states import job_specs
+from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.residents.peers import node_view, operator_refusal
+from meshd.scheduler.residents.rollout import NODE_ROW, PROGRAM_ROW, NodeRow, ProgramRow, Rollout
+from meshd.scheduler.standing.collection import ASKED_MAX
+from meshd.scheduler.standing.courier import ANSWER_BACKOFF
+from meshd.scheduler.standing.origin import REFRESH_NS
+from protocols import abilities
+from protocols.bounds import COUNT_MAX, NANOSECONDS_MAX
+from protocols.resident import ResidentMessage, ResidentOrder, ResidentReport, ResidentReportSeen
+from protocols.types import HOUR, MINUTE, Instant, NodeId
+
+PROGRAMS_MAX = 64
+"""Maximum number of resident programs, running or stopped, of which one node is the origin."""
+
+NODES_MAX = 1_024
+"""Maximum number of nodes of one resident program."""
+
+TOMBSTONES_MAX = 256
+"""Number of removed programs that an origin remembers."""
+
+REFUSED_RETRY_NS = 10 * MINUTE
+"""Delay before an order is repeated to a node that has refused it."""
+
+
+class ResidentOrigin:
+    """Manages the resident programs that were started on this node.
+
+    Attributes:
+        rollouts: The programs by name, including removed ones. Callers must not modify them.
+    """
+
+    def __init__(
+        self, context: NodeContext, trust: Trust, courier: Courier[ResidentMessage]
+    ) -> None:
+        self._context = context
+        self._trust = trust
+        self._courier = courier
+        self.rollouts: dict[str, Rollout] = {}
+        self.orders: RetryQueue[tuple[str, NodeId], ResidentMessage] = context.retry_queues.new(
+            courier, ANSWER_BACKOFF
+        )
+        """The next order for each node of each program."""
+
+    # --- queries ----------------------------------------------------------------------------------
+
+    def get(self, name: str) -> Rollout | None:
+        """Return the program with a name, or None if it is unknown or has been removed."""
+        rollout = self.rollouts.get(name)
+        return rollout if rollout and rollout.goal != "remove" else None
+
+    @property
+    def is_full(self) -> bool:
+        return sum(each.goal != "remove" for each in self.rollouts.values()) >= PROGRAMS_MAX
+
+    def is_listed(self, name: str) -> bool:
+        """Return whether a program exists, or has nodes that have not confirmed its removal."""
+        rollout = self.rollouts.get(name)
+        return bool(self.get(name) or (rollout and rollout.nodes and not rollout.row.is_hidden))
+
+    def view(self, name: str, now: Instant) -> ResidentView:
+        rollout = self.rollouts[name]
+        row = rollout.row
+        steady = self._context.steady.read(now)
+        nodes = []
+        for node, member in rollout.nodes.items():
+            age_ns = max(0, steady - member.reported_at)
+            view = node_view(self._context.router, node, member.report, age_ns)
+            state = rollout.state_of(node) if self._understands(node) else "kind-not-allowed"
+            nodes.append(dataclasses.replace(view, state=state, is_canary=node in row.canaries))
+        return ResidentView(
+            name=name,
+            origin=self._context.me,
+            version=row.order.version,
+            spec=row.order.spec or row.stopped_spec,
+            on=row.on,
+            is_stopped=rollout.goal != "run",
+            nodes=tuple(nodes),
+            is_removed=rollout.goal == "remove",
+        )
+
+    def _understands(self, node: NodeId) -> bool:
+        """Return whether a node takes orders. It may have returned to an earlier release."""
+        return self._context.directory.supports(node, abilities.RESIDENT_PROGRAMS)
+
+    # --- orders -----------------------------------------------------------------------------------
+
+    def restore(self, started: Started, now: Instant) -> None:
+        self.rollouts = {name: Rollout(row) for name, row in PROGRAM_ROW.read(started.rows)}
+        for _, member in NODE_ROW.read(started.rows if self.rollouts else ()):
+            if member.name in self.rollouts:
+                self.rollouts[member.name].nodes[member.node] = member
+        for rollout in self.rollouts.values():
+            self._issue(rollout, now)
+
+    def on_command(
+        self, request: StartResident | StopResident | RemoveResident, now: Instant
+    ) -> list[Effect]:
+        rollout = self._ensure(request.name)
+        match request:
+            case StartResident():
+                rollout.start(request, job_specs.decode(request.spec), now)
+            case StopResident() if rollout.goal != "remove":
+                rollout.stop(now)
+            case RemoveResident():
+                rollout.remove(now)
+        self._issue(rollout, now)
+        rows = [member.persist() for member in rollout.nodes.values()]
+        return [rollout.persist(), *rows, *self._evict_tombstone()]
+
+    def _ensure(self, name: str) -> Rollout:
+        return self.rollouts.setdefault(name, Rollout(ProgramRow(ResidentOrder(name))))
+
+    def _issue(self, rollout: Rollout, now: Instant) -> None:
+        """Hold the blobs of a program's present orders, and send these to all of its nodes."""
+        self._context.holds.declare(OwnerKind.RESIDENT, rollout.name, rollout.cids)
+        for node in rollout.nodes:
+            self.orders.add((rollout.name, node), now)
+
+    def _evict_tombstone(self) -> list[Effect]:
+        """Forget the oldest removed program if there are too many, preferably a confirmed one."""
+        removed = [each for each in self.rollouts.values() if each.goal == "remove"]
+        if len(removed) <= TOMBSTONES_MAX:
+            return []
+        oldest = min(removed, key=lambda each: (bool(each.nodes), each.row.removed_at))
+        del self.rollouts[oldest.name]
+        rows = [self._forget(oldest, node) for node in list(oldest.nodes)]
+        return [Persist(PROGRAM_ROW.prefix + oldest.name, None), *rows]
+
+    def _forget(self, rollout: Rollout, node: NodeId) -> Persist:
+        self.orders.remove((rollout.name, node))
+        return Persist(rollout.nodes.pop(node).key, None)
+
+    def on_presence(self, node: NodeId, now: Instant) -> None:
+        """Repeat the answered orders of a node that may have lost its disk, or has new settings."""
+        for name, rollout in self.rollouts.items():
+            if node in rollout.nodes and not self.orders.was_tried((name, node)):
+                self.orders.add((name, node), now)
+
+    def send_orders(self, now: Instant) -> list[Effect]:
+        """Send the orders that are due. Each waits in custody for its contact."""
+        writes: dict[str, Persist] = {}
+        packets: list[Effect] = []
+        for key in self.orders.due(now):
+            name, node = key
+            if self._trust.is_revoked(node) or not self._understands(node):
+                self.orders.add(key, now + REFRESH_NS)
+                continue
+            rollout = self.rollouts[name]
+            if not self.orders.was_tried(key):  # This waits for the commit of the user's command.
+                writes[name] = rollout.persist()
+            packets += self.orders.send(key, [node], rollout.order_for(node), now)
+        return [*writes.values(), *packets]
+
+    # --- reports ----------------------------------------------------------------------------------
+
+    def on_report(self, node: NodeId, report: ResidentReport, now: Instant) -> list[Effect]:
+        """Record and acknowledge a report. An unknown program or node is adopted: it is listed."""
+        leaves_room = report.stamp < NANOSECONDS_MAX - HOUR and report.ordered < COUNT_MAX // 2
+        if not leaves_room or (node != self._context.me and self._trust.distrust_reason(node)):
+            return []
+        effects: list[Effect] = []
+        if member := self._reporter(node, report):
+            last = member.report
+            if last and last.booted_at == report.booted_at and last.sent_at > report.sent_at:
+                return []
+            effects = self._record(self.rollouts[report.name], member, report, now)
+        if report.goal is not None:  # A refusal is not retransmitted.
+            seen = ResidentReportSeen(report.name, report.sent_at)
+            effects.append(self._courier.send(node, seen, now))
+        return effects
+
+    def _reporter(self, node: NodeId, report: ResidentReport) -> NodeRow | None:
+        """Return the record of a reporting node, or None if it has none and is not adopted."""
+        name = report.name
+        nodes = self.rollouts[name].nodes if name in self.rollouts else {}
+        if node in nodes:
+            return nodes[node]
+        is_full = len(nodes) >= NODES_MAX or (name not in self.rollouts and self.is_full)
+        has_program = report.goal in ("run", "stop")
+        if is_full or not has_program or operator_refusal(self._trust, self._context.me, node):
+            return None
+        return self._ensure(name).nodes.setdefault(node, NodeRow(name, node))
+
+    def _record(
+        self, rollout: Rollout, member: NodeRow, report: ResidentReport, now: Instant
+    ) -> list[Effect]:
+        node = member.node
+        before = replace(rollout.row)
+        old_state = rollout.state_of(node)
+        old_order = rollout.order_for(node)
+        sent_at = min(now, self._context.clocks.local_time(node, report.sent_at))
+        member.reported_at = self._context.steady.read(now) - (now - sent_at)
+        rollout.on_report(member, report)
+        effects: list[Effect] = []
+        if rollout.row != before:
+            effects.append(rollout.persist())
+            self._issue(rollout, now)
+        elif rollout.order_for(node) != old_order:
+            self.orders.add((rollout.name, node), now)
+        if report.state == "removed" and not (member.chosen_at or member.owes_removal):
+            return [*effects, self._forget(rollout, node)]
+        self._schedule(rollout.order_for(node), node, report, now)
+        effects.append(member.persist())
+        if (state := rollout.state_of(node)) != old_state:
+            names = {"program": rollout.name, "node": node, "state": state}
+            effects.append(Note("resident-state", {**names, "version": report.version}))
+        return [*effects, *self.repair(rollout)]
+
+    def _schedule(
+        self, order: ResidentOrder, node: NodeId, report: ResidentReport, now: Instant
+    ) -> None:
+        """Decide when a node that has reported gets its order again."""
+        key = (order.name, node)
+        if report.stamp < order.stamp:
+            if not self.orders.was_tried(key):
+                self.orders.add(key, now)
+        elif self.orders.was_tried(key) or key not in self.orders:
+            is_refused = order.spec is not None and report.goal is None
+            is_pending = is_refused or report.state == "stopping"
+            self.orders.add(key, now + (REFUSED_RETRY_NS if is_pending else REFRESH_NS))
+
+    def repair(self, rollout: Rollout) -> list[Effect]:
+        """Fetch the damaged or vanished blobs of a program from the nodes that run it."""
+        missing = self._context.holds.absent(rollout.cids)
+        others = (node for node in rollout.nodes if node != self._context.me) if missing else ()
+        holders = [node for node in others if rollout.state_of(node) in ("proving", "running")]
+        wait_ns = self._context.pace.stretch(FETCH_NS)
+        fallbacks = tuple(holders[1:ASKED_MAX])
+        return [
+            BlobWanted(cid, holders[0], wait_ns, others=fallbacks, owner=OwnerKind.RESIDENT)
+            for cid in (missing if holders else ())
+        ]

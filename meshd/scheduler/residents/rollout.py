@@ -1,0 +1,202 @@
+"""The state of a resident program on its origin, which decides the order that each node gets."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import msgspec
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from meshd.core import Persist
+from meshd.core.residents import StartResident
+from meshd.core.rows import RowKind, RowPolicy, packed
+from protocols.jobspec import JobSpec
+from protocols.resident import Goal, ResidentOrder, ResidentReport
+from protocols.types import Cid, Instant, NodeId
+
+
+class ProgramRow(msgspec.Struct, array_like=True):
+    """The record of a program on its origin. After a removal, it remains as a tombstone."""
+
+    order: ResidentOrder
+    """The latest order. One that was adopted from a report has no job, and so starts nothing."""
+    previous: ResidentOrder | None = None
+    """The order for the nodes that wait for the canaries, or None if none waits."""
+    canaries: tuple[NodeId, ...] = ()
+    on: tuple[str, ...] = ()
+    removed_at: Instant = 0
+    """The stamp of the latest removal of a program with this name, or 0 if there was none."""
+    is_hidden: bool = False
+    """Whether a user has repeated the removal, so that its silent nodes are no longer listed."""
+    stopped_spec: JobSpec | None = None
+    """The job that a user has stopped, which is only shown."""
+
+
+PROGRAM_ROW = RowKind("resident-program/", packed(ProgramRow), RowPolicy.DATA)
+"""A `ProgramRow`. The program's name follows the prefix."""
+
+
+class NodeRow(msgspec.Struct, array_like=True):
+    """An origin's record of one node of a program."""
+
+    name: str
+    node: NodeId
+    chosen_at: Instant = 0
+    """The stamp of the first order that a user has meant for the node, or 0 if there is none."""
+    owes_removal: bool = False
+    """Whether the node has yet to confirm a removal, before which it gets no namesake."""
+    report: ResidentReport | None = None
+    reported_at: Instant = 0
+    """The time of that report on the origin's steady clock."""
+
+    @property
+    def key(self) -> str:
+        return f"{NODE_ROW.prefix}{self.name}/{self.node}"
+
+    def persist(self) -> Persist:
+        return Persist(self.key, msgpack.encode(self))
+
+
+NODE_ROW = RowKind("resident-node/", packed(NodeRow), RowPolicy.SOFT_STATE)
+"""A `NodeRow`. The program's name and the node follow the prefix."""
+
+
+@dataclass(slots=True)
+class Rollout:
+    """A program on its origin: what users have ordered, and what its nodes have reported."""
+
+    row: ProgramRow
+    nodes: dict[NodeId, NodeRow] = field(default_factory=dict)
+    is_commanded: bool = False
+    """Whether a user has given the order since this node started, so that none can be later."""
+
+    @property
+    def name(self) -> str:
+        return self.row.order.name
+
+    @property
+    def goal(self) -> Goal:
+        return self.row.order.goal
+
+    @property
+    def members(self) -> list[NodeId]:
+        """The program's nodes, without those that only have a removed namesake."""
+        return [node for node, row in self.nodes.items() if row.chosen_at or not row.owes_removal]
+
+    @property
+    def cids(self) -> list[Cid]:
+        """The blobs that nodes may have to fetch."""
+        orders = (self.row.order, self.row.previous)
+        return [cid for order in orders if order and order.spec for cid in order.spec.cids]
+
+    def persist(self) -> Persist:
+        return Persist(PROGRAM_ROW.prefix + self.name, msgpack.encode(self.row))
+
+    def is_held(self, node: NodeId) -> bool:
+        """Return whether a node must wait until the canaries have proven the latest version."""
+        return self.row.previous is not None and node not in self.row.canaries
+
+    def order_for(self, node: NodeId) -> ResidentOrder:
+        """Return a node's order. It starts a program only where a user has asked for that."""
+        row = self.row
+        member = self.nodes[node]
+        if member.owes_removal:
+            return ResidentOrder(self.name, row.removed_at, "remove", row.order.version)
+        order = row.previous if row.previous and self.is_held(node) else row.order
+        may_start = order.spec is not None and 0 < member.chosen_at <= order.stamp
+        return order if may_start or order.goal != "run" else ResidentOrder(self.name)
+
+    def state_of(self, node: NodeId) -> str:
+        """Return the state that a node has reported, unless that predates its order."""
+        member = self.nodes[node]
+        report = member.report
+        if member.owes_removal:
+            return "removing"
+        if report is None:
+            return self._pending_state(node)
+        is_awaited = self.is_held(node) or self.order_for(node).stamp
+        is_unaffected = self.goal == "run" and report.state == "stopped-locally"
+        if report.stamp < self.row.order.stamp and is_awaited and not is_unaffected:
+            return self._pending_state(node)
+        return "stopped" if report.state == "removed" else report.state
+
+    def _pending_state(self, node: NodeId) -> str:
+        if self.goal != "run":
+            return "stopping"
+        return "held" if self.is_held(node) else "ordered"
+
+    # --- commands ---------------------------------------------------------------------------------
+
+    def is_new_version(self, spec: JobSpec) -> bool:
+        """Return whether a job differs from the latest, or gets another try after a rollback."""
+        return spec != self.row.order.spec or "rolled-back" in map(self.state_of, self.nodes)
+
+    def start(self, request: StartResident, spec: JobSpec, now: Instant) -> None:
+        """Order a version for the present nodes and those of a request, canaries first."""
+        row = self.row
+        version = row.order.version + self.is_new_version(spec) if request.updates else 1
+        previous = (row.previous or row.order) if request.updates else ResidentOrder(self.name)
+        self._command(ResidentOrder(self.name, now, "run", version, spec))
+        row.previous = previous if request.canaries else None
+        row.canaries = request.canaries
+        row.on = tuple(dict.fromkeys((*row.on, *request.on))) if request.updates else request.on
+        for node in (*self.members, *request.nodes):
+            member = self.nodes.setdefault(node, NodeRow(self.name, node))
+            member.chosen_at = member.chosen_at or row.order.stamp
+
+    def stop(self, now: Instant) -> None:
+        self.row.stopped_spec = self.row.order.spec or self.row.stopped_spec
+        self._command(ResidentOrder(self.name, now, "stop", self.row.order.version))
+
+    def remove(self, now: Instant) -> None:
+        self.row.is_hidden = self.goal == "remove"
+        self._command(ResidentOrder(self.name, now, "remove", self.row.order.version))
+        self.row.removed_at = self.row.order.stamp
+        for member in self.nodes.values():
+            member.chosen_at = 0
+            member.owes_removal = True
+
+    def _command(self, order: ResidentOrder) -> None:
+        """Take a user's order, with a stamp above the last even if the clock has gone back."""
+        self.is_commanded = True
+        self._set_order(replace(order, stamp=max(order.stamp, self.row.order.stamp + 1)))
+
+    def _set_order(self, order: ResidentOrder) -> None:
+        self.row.order = order
+        self.row.previous = None
+        self.row.canaries = ()
+
+    # --- reports ----------------------------------------------------------------------------------
+
+    def on_report(self, member: NodeRow, report: ResidentReport) -> None:
+        """Record a node's report, and release the held nodes once all canaries have proven."""
+        row = self.row
+        member.report = report
+        if report.goal is not None and report.stamp > row.order.stamp:
+            self._on_forgotten_order(member, report)
+        if report.stamp > row.removed_at or report.state == "removed":
+            member.owes_removal &= report.stamp < row.removed_at
+        elif report.goal is not None and row.removed_at:
+            member.owes_removal = True
+        if row.previous and all(map(self._has_proven, row.canaries)):
+            row.previous = None
+
+    def _has_proven(self, node: NodeId) -> bool:
+        return node in self.nodes and self.state_of(node) == "running"
+
+    def _on_forgotten_order(self, member: NodeRow, report: ResidentReport) -> None:
+        """Handle a stamp that this node has issued before it lost its disk or was restored.
+
+        A user's fresh command outbids it, whatever the clock shows. Otherwise the reported order is
+        adopted without its job. A removal is adopted as a stop, so no report deletes a folder.
+        """
+        row = self.row
+        if self.is_commanded:
+            row.order = replace(row.order, stamp=report.stamp + 1)
+            if self.goal == "remove":
+                row.removed_at = row.order.stamp
+        elif member.chosen_at or not any(each.chosen_at for each in self.nodes.values()):
+            goal: Goal = "run" if report.goal == "run" else "stop"
+            row.stopped_spec = None
+            self._set_order(ResidentOrder(self.name, report.stamp, goal, report.ordered))

@@ -1,0 +1,245 @@
+"""Keeps the process of a resident program running, and rolls back a version that keeps failing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from hashlib import blake2b
+
+from meshd.base.waits import Backoff
+from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
+from meshd.scheduler.residents.copy_rows import CopyRow, Version
+from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, ResidentOrder
+from protocols.types import MINUTE, SECOND, Duration, Instant
+
+RESTART_BACKOFF = Backoff(SECOND, 5 * MINUTE)
+"""Delay between a program's failure and its restart. Restarts never cease."""
+
+FAILURES_MAX = 3
+"""Number of failures after which a version that is not proven is rolled back."""
+
+CRASH_LOOP_FAILURES = 3
+"""Number of consecutive failures from which a program is reported as a problem of its node."""
+
+STABLE_NS = 10 * MINUTE
+"""Time for which a proven version must run before its earlier failures are forgotten."""
+
+
+@dataclass(slots=True)
+class Process:
+    """A process that the driver has been asked to start, and whose end it has not reported."""
+
+    run: str
+    version: Version
+    started_at: Instant | None = None
+    """The time at which it began to run, or None while its files are being prepared."""
+    heartbeat_at: Instant = 0
+    """The time of its latest heartbeat, or of its start."""
+    is_ending: bool = False
+
+
+class Supervisor:
+    """Decides when the one process of a program starts and ends, and which version it runs.
+
+    Its owner calls `review` after any other method, and stores `row` before a process starts.
+
+    Args:
+        can_run: Returns whether a version's files are here, and the node's settings allow it.
+    """
+
+    def __init__(self, row: CopyRow, can_run: Callable[[Version], bool]) -> None:
+        self.row = row
+        self.process: Process | None = None
+        self._can_run = can_run
+        self._restart_at: Instant | None = None
+        self._is_leaving = False
+        self._effects: list[Effect] = []
+        """The effects that the next `review` returns."""
+
+    @property
+    def state(self) -> str:
+        row = self.row
+        if not row.is_active:
+            return "stopping" if self.process else self._stopped_state()
+        if row.current != row.target:
+            return "ordered"
+        if self.process is None or self.process.is_ending:
+            return "backoff"
+        if row.is_rejected:
+            return "rolled-back"
+        return "running" if row.current == row.proven else "proving"
+
+    def _stopped_state(self) -> str:
+        states = {"run": "stopped-locally", "stop": "stopped", "remove": "removed"}
+        return states[self.row.goal]
+
+    @property
+    def is_crash_looping(self) -> bool:
+        return self.row.is_active and self.row.failures >= CRASH_LOOP_FAILURES
+
+    def next_deadline(self) -> Instant | None:
+        process = self.process
+        if process is None:
+            return self._restart_at
+        if process.started_at is None or process.is_ending:
+            return None
+        return self._hung_at(process) or self._healthy_at(process)
+
+    def _hung_at(self, process: Process) -> Instant | None:
+        """Return the time at which the watchdog expires, or None if the program has none."""
+        watchdog_s = process.version.settings.watchdog_s
+        return process.heartbeat_at + round(watchdog_s * SECOND) + 1 if watchdog_s else None
+
+    def _healthy_at(self, process: Process) -> Instant | None:
+        """Return when a run proves its version or clears its failures, or None if it need not."""
+        assert process.started_at is not None
+        if process.version == self.row.proven:
+            return process.started_at + STABLE_NS if self.row.failures else None
+        needed_ns = round(process.version.settings.healthy_after_s * SECOND)
+        return process.started_at + max(0, needed_ns - self.row.ran_ns)
+
+    # --- what happens to the program --------------------------------------------------------------
+
+    def on_order(self, order: ResidentOrder, version: Version | None) -> None:
+        """Follow a later order. One that repeats the version does not disturb its process."""
+        row = self.row
+        row.stamp = order.stamp
+        row.goal = order.goal
+        row.ordered = order.version
+        row.is_discarded |= order.goal == "remove"
+        if version is not None and version != row.wanted:
+            row.wanted = version
+            row.is_rejected = False
+        if version is not None and not row.program:
+            tag = blake2b(f"{row.key} {order.stamp}".encode(), digest_size=8).hexdigest()
+            row.program = f"{row.name}-{tag}"
+
+    def on_boot(self, now: Instant) -> None:
+        """Count a crash of the node as a failure, because the program may have caused it."""
+        if self.row.is_running:
+            self._fail("its node crashed or lost power", now)
+
+    def on_leaving(self, now: Instant) -> None:
+        """Prepare for an orderly shutdown, which is no failure and keeps the time run."""
+        self._is_leaving = True
+        process = self.process
+        if process and process.started_at is not None and not process.is_ending:
+            self.row.ran_ns += now - process.started_at
+
+    def on_clock_step(self, by_ns: Duration) -> None:
+        """Leave out a step of the clock, which must neither prove a version nor fail it."""
+        if self.process and self.process.started_at is not None:
+            self.process.started_at += by_ns
+            self.process.heartbeat_at += by_ns
+
+    def on_ended(self, message: str, now: Instant) -> None:
+        """Record the end of the process. Any end that was not asked for is a failure."""
+        if self.process and not self.process.is_ending:
+            self._fail(message or "it returned, but a resident program must keep running", now)
+        self.process = None
+
+    def log(self, text: str) -> None:
+        self.row.log = (self.row.log + _encodable(text))[-LOG_CHARS_MAX:]
+
+    def _fail(self, reason: str, now: Instant) -> None:
+        row = self.row
+        number = row.current.number if row.current else 0
+        self._restart_at = now + RESTART_BACKOFF.delay_ns(row.failures)
+        row.is_running = False
+        row.ran_ns = 0
+        row.failures += 1
+        row.restarts += 1
+        row.error = _encodable(f"version {number} failed: {reason}")[:ERROR_CHARS_MAX]
+        self.log(f"[{row.error}]\n")
+        self._effects.append(
+            Note("resident-failed", {"program": row.name, "version": number, "message": row.error})
+        )
+
+    # --- decisions --------------------------------------------------------------------------------
+
+    def review(self, now: Instant) -> list[Effect]:
+        """Return the effects that bring the process into line with the row."""
+        row = self.row
+        if self.process is not None:
+            self._watch(self.process, now)
+        elif row.is_active and not self._is_leaving:
+            self._choose_version()
+            self._start_if_due(now)
+        else:
+            self._restart_at = None
+            if row.is_discarded:
+                self._effects += [DeleteResidentFolder(row.program)] if row.program else []
+                self.row = CopyRow(row.origin, row.name, row.stamp, row.goal, row.ordered)
+        effects = self._effects
+        self._effects = []
+        return effects
+
+    def _watch(self, process: Process, now: Instant) -> None:
+        if process.is_ending:
+            return
+        if self._is_leaving or not self.row.is_active or self._has_successor():
+            self._end(process)
+            return
+        if process.started_at is None:
+            return
+        hung_at = self._hung_at(process)
+        healthy_at = self._healthy_at(process)
+        # Under a watchdog, a program is known to have worked only until its latest heartbeat.
+        alive_at = now if hung_at is None else process.heartbeat_at - 1
+        if hung_at is not None and hung_at <= now:
+            limit_s = process.version.settings.watchdog_s
+            self._fail(f"its watchdog got no heartbeat for {limit_s:g} s", now)
+            self._end(process)
+        elif healthy_at is not None and healthy_at <= alive_at:
+            self.row.proven = process.version
+            self.row.failures = 0
+
+    def _end(self, process: Process) -> None:
+        process.is_ending = True
+        self.row.is_running = False
+        self._effects.append(EndResident(process.run))
+
+    def _has_successor(self) -> bool:
+        target = self.row.target
+        return target is not None and target != self.row.current and self._can_run(target)
+
+    def _should_roll_back(self) -> bool:
+        row = self.row
+        if row.proven is None or row.current == row.proven:
+            return False
+        return row.failures >= FAILURES_MAX and self._can_run(row.proven)
+
+    def _choose_version(self) -> None:
+        row = self.row
+        if self._has_successor():
+            self._switch_to(row.target)
+        elif row.current and self._should_roll_back():
+            number = row.current.number
+            self.log(f"[version {number} was rolled back after {row.failures} failures]\n")
+            note = Note("resident-rolled-back", {"program": row.name, "version": number})
+            self._effects.append(note)
+            row.is_rejected = row.current == row.wanted
+            self._switch_to(row.proven)
+
+    def _switch_to(self, version: Version | None) -> None:
+        """Make a version the current one. It inherits neither failures nor their backoff."""
+        self.row.current = version
+        self.row.failures = 0
+        self.row.ran_ns = 0
+        self._restart_at = None
+
+    def _start_if_due(self, now: Instant) -> None:
+        row = self.row
+        if self._restart_at is not None and now < self._restart_at:
+            return
+        self._restart_at = None
+        if row.current is not None and self._can_run(row.current):
+            row.starts += 1
+            row.is_running = True
+            self.process = Process(f"resident.{row.program}/0/{row.starts}", row.current)
+            self._effects.append(row.current.run_order(row.program, row.name, self.process.run))
+
+
+def _encodable(text: str) -> str:
+    """Return a text without lone surrogates, which a row or a report could not hold."""
+    return text.encode(errors="backslashreplace").decode()
