@@ -24,7 +24,7 @@ class AsyncResidentCalls(ABC):
         """Keep a program running beside some nodes, and return its `ResidentSummary` record.
 
         Args:
-            name: Name of the program: 1 to 24 of a-z, 0-9 and "-".
+            name: Name of the program: up to 28 letters, digits, "-" and "_".
             program: A function as "MODULE:FUNCTION", or a command as a list.
             on: Names or ids of the nodes, or patterns of names such as "s-*".
             **options: The other arguments of `Mesh.start_resident`, such as `files`.

@@ -17,7 +17,7 @@ from meshd.client.machine import CallCancelled, CancelToken, ClientMachine
 from protocols.cid import cid_of
 from tests import patience
 
-METHODS = [name for name in vars(AsyncMesh) if not name.startswith("_")]
+METHODS = [name for name, _ in inspect.getmembers(AsyncMesh, callable) if not name.startswith("_")]
 ARGUMENTS = {
     "job": Job(command=["true"]),
     "body": b"x",
@@ -26,6 +26,9 @@ ARGUMENTS = {
     "letter": Letter(1, "", "", "", "", "", b""),
 }
 """The values of the required arguments that are not strings."""
+
+KEYWORDS = {"start_resident": {"program": ["true"], "on": ["x"]}}
+"""The keyword arguments without which a method sends no request."""
 
 on_both_loops = pytest.mark.parametrize("backend", ["asyncio", "trio"])
 
@@ -76,7 +79,7 @@ def test_a_cancelled_call_ends(
             returned.set()
 
     async def call() -> None:
-        started = method(*arguments)
+        started = method(*arguments, **KEYWORDS.get(name, {}))
         await (anext(started) if inspect.isasyncgen(started) else started)
 
     async def cancel() -> socket.socket:

@@ -18,6 +18,7 @@ from meshd.core import FilePublished, StandingLinkRequested
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import BootstrapRequest, SendLetterRequest
 from meshd.daemon.api.schema.jobs import SubmitJobRequest
+from meshd.daemon.api.schema.residents import StartResidentRequest
 from meshd.daemon.api.schema.services import StartServiceRequest
 from meshd.daemon.api.schema.standing import StartStandingRequest
 from meshd.daemon.daemon import Daemon
@@ -50,6 +51,9 @@ NO_LATTICE = ("/v1/zones",)
 
 JOB = {"name": "j", "kind": "command", "estimate_s": 0.5, "shards": [{"command": ["true"]}] * 2}
 """A trivial command job with two shards."""
+
+PROGRAM = {"name": "filter", "kind": "command", "shards": [{"command": ["true"]}]}
+"""A resident program with the default settings."""
 
 
 async def answers(clock: SimClock, folder: Path) -> dict[str, httpx.Response]:
@@ -84,6 +88,7 @@ async def answers(clock: SimClock, folder: Path) -> dict[str, httpx.Response]:
         london.api.tunnels.expose(ExposeRequest(["80"]))
         await london.api.tunnels.save(SaveForwardsRequest(["0:Sydney:80"]))
         fleet.kill("Sydney")
+        await london.api.residents.start(StartResidentRequest("filter", ["Sydney"], PROGRAM))
         await london.api.letters.send(SendLetterRequest("Sydney", lifetime_s=60.0), b"hello")
         return await get_all(london)
 

@@ -20,7 +20,7 @@ class StartResidentRequest(Request, frozen=True):
     """A program to keep running beside some nodes."""
 
     name: str
-    """Name of the program: 1 to 24 of a-z, 0-9 and `-`."""
+    """Name of the program: up to 28 letters, digits, `-` and `_`."""
     nodes: Annotated[list[NonEmpty], Meta(min_length=1)]
     """Names, sites or ids of the nodes that run it. A `*` matches any part of a known name."""
     spec: JsonObject
