@@ -127,6 +127,10 @@ const serviceList = new AnswerCache(1);
 export const services = () =>
   isLive() ? (serviceList.get("", mesh.heardAt, () => ask("/v1/services")).value ?? []) : [];
 
+const residentList = new AnswerCache(1);
+export const residents = () =>
+  isLive() ? (residentList.get("", mesh.heardAt, () => ask("/v1/residents")).value ?? []) : [];
+
 const passLists = new AnswerCache(4);
 export function passes(peer) {
   if (!mesh.scene.has_passes) return null;

@@ -9,6 +9,7 @@ import { Go, List, Row, useTask } from "./parts.jsx";
 import { Passes } from "./passes.jsx";
 import { Problems } from "./problems.jsx";
 import { RegionsLink } from "./regions.jsx";
+import { Residents } from "./residents.jsx";
 import { Services } from "./services.jsx";
 
 function Connect() {
@@ -122,6 +123,7 @@ export function Overview({ snapshot }) {
       />
       {isLive() && has_orbits && <RegionsLink />}
       <Passes title="Recent passes" />
+      <Residents snapshot={snapshot} />
       <Services snapshot={snapshot} />
       <List
         title={me ? "Jobs that this daemon accepted" : "Jobs"}
