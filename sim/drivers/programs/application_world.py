@@ -9,8 +9,9 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -36,6 +37,7 @@ from sim.drivers.programs.host_context import HostContexts
 from sim.drivers.programs.host_driver import HostDriver
 from sim.drivers.programs.interrupts import CANCELLATIONS_MAX
 from sim.drivers.programs.node_programs import NodePrograms
+from sim.drivers.programs.process_state import close_log_files
 from sim.drivers.programs.real_shards import RealShards
 from sim.drivers.programs.replacements import ReplacementsInUse
 from sim.engine.host import Host
@@ -43,7 +45,10 @@ from sim.engine.program_shards import ProgramOrder, ProgramResult
 from sim.world import World
 
 if TYPE_CHECKING:
+    from meshd.daemon.access.programs import ProgramIdentity
     from sim.drivers.programs.host_api import HostApi
+    from sim.drivers.programs.resident_processes import ResidentProcesses
+    from sim.engine.modelled_residents import ResidentEffect
 
 
 class Programs(NamedTuple):
@@ -67,6 +72,9 @@ class WorldApplications:
         plan_source: The constellation and link policy, which a model over a place needs.
     """
 
+    on_program_error: Callable[[str, str, BaseException], None]
+    """Stops the run for a program, its node and its error. The first client's run sets it."""
+
     def __init__(self, world: World, programs: Programs, plan_source: PlanSource | None) -> None:
         self.world = world
         self.programs = programs
@@ -77,6 +85,8 @@ class WorldApplications:
         self._ends_known: dict[str, set[int]] = {}
         """The ids of the models whose tombstones each host has held on its present disk."""
         self._homes = tempfile.TemporaryDirectory(prefix="meshsim-")
+        self.folder = Path(self._homes.name).resolve()
+        """The temporary folder that holds the files of all hosts."""
         self.loop = GuestLoop(world)
         self.loop.start()
         self.spawned = NodePrograms(self.loop.spawn)
@@ -95,6 +105,16 @@ class WorldApplications:
     def run_real(self, order: ProgramOrder) -> ProgramResult:
         return self.real_shards.run(order)
 
+    def on_resident(self, host: Host, effect: ResidentEffect) -> None:
+        if self._attended:  # Only a client can have started a program that is not modelled.
+            self.world.call_after(0, self._residents.perform, host, host.incarnation, effect)
+
+    @cached_property
+    def _residents(self) -> ResidentProcesses:
+        from sim.drivers.programs.resident_processes import ResidentProcesses
+
+        return ResidentProcesses(self)
+
     def _check_interrupt(self) -> None:
         self.loop.check_interrupt()  # A stepped run replaces this callback later.
 
@@ -103,7 +123,7 @@ class WorldApplications:
 
     def home_of(self, host: Host) -> Path:
         """Return the real folder in which a host's applications keep files across crashes."""
-        return Path(self._homes.name, str(host.index))
+        return self.folder / str(host.index)
 
     def program_data_of(self, host: Host) -> Path:
         """Return the part of a host's home that holds the folders of users' programs."""
@@ -149,6 +169,7 @@ class WorldApplications:
         finally:
             self.replacements.close()
             self.real_shards.close()
+            close_log_files(self.folder)
             self._homes.cleanup()
 
     def on_started(self, host: Host) -> None:
@@ -168,16 +189,11 @@ class WorldApplications:
 
     def _end_programs(self, host: Host) -> None:
         """Unwind the programs of a crashed host while it is down, and discard what that writes."""
-        folder = self.program_data_of(host)
-        at_crash = self.home_of(host).with_suffix(".crash")
-        _copy_folder(folder, at_crash)
-        for _ in range(CANCELLATIONS_MAX):  # Their cleanup may raise new shields.
-            if self.spawned.runs_on(host.name):
-                self.spawned.on_killed(host.name)
-                self.loop.run_until_idle()
-        shutil.rmtree(folder, ignore_errors=True)
-        if at_crash.exists():
-            at_crash.rename(folder)
+        with discarding_writes(self.program_data_of(host)):
+            for _ in range(CANCELLATIONS_MAX):  # Their cleanup may raise new shields.
+                if self.spawned.runs_on(host.name):
+                    self.spawned.on_killed(host.name)
+                    self.loop.run_until_idle()
 
     def _note_ends(self, name: str, applications: HostApplications) -> None:
         serving = applications.serving if applications.is_serving else None
@@ -208,6 +224,18 @@ class WorldApplications:
         elif applications := self.running.get(host.name):
             applications.driver.on_effect(effect)
             self._wake_if_needed()
+
+
+@contextmanager
+def discarding_writes(folder: Path) -> Iterator[None]:
+    """Replace a folder after the block with a copy from before it, which has no open files."""
+    before = Path(tempfile.mkdtemp(dir=folder.parent))
+    _copy_folder(folder, before)
+    yield
+    close_log_files(folder)
+    shutil.rmtree(folder, ignore_errors=True)
+    if before.exists():
+        before.rename(folder)
 
 
 def _copy_folder(source: Path, destination: Path) -> None:
@@ -245,9 +273,11 @@ class HostApplications(Applications):
             self._api.start()
         return self._api
 
-    async def serve(self, stream: trio.abc.Stream) -> None:
-        """Answer the HTTP requests of one client's connection, and close it."""
+    async def serve(self, stream: trio.abc.Stream, program: ProgramIdentity | None = None) -> None:
+        """Answer the HTTP requests of the owner's or a program's connection, and close it."""
         async with stream:
+            if program:
+                self.start_api().guard.act_for_program(program)
             await serve_connection(self.start_api(), stream)
 
     @property

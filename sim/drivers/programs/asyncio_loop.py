@@ -6,6 +6,7 @@ asyncio has no public way to take one step of a loop, so this module uses its pr
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import math
 import selectors
 import sys
@@ -22,7 +23,7 @@ import outcome
 import sniffio
 import trio
 
-from sim.drivers.programs.interrupts import CANCELLATIONS_MAX
+from sim.drivers.programs.interrupts import CANCELLATIONS_MAX, warn_of_stuck_program
 from sim.drivers.programs.user_lines import awaiting_frames
 
 if TYPE_CHECKING:
@@ -66,7 +67,7 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
 
     async def run(self, program: Coroutine[Any, Any, T]) -> T:
         """Do what `asyncio.run` does. If trio cancels this, the tasks' cleanup gets no time."""
-        main = self.create_task(program)
+        main = self.main = self.create_task(program)
         try:
             await self._run_until(main.done)
             if main.cancelled() or main.exception() is None:
@@ -160,6 +161,10 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
         self._end_tasks()
         self._has_ended = True
         self.close()
+        if stuck := [task for task in self._pending if not task.done()]:
+            # They must never be collected, since they would swallow `GeneratorExit` without end.
+            ctypes.pythonapi.Py_IncRef(ctypes.py_object(stuck))
+            warn_of_stuck_program("task")
 
     def _end_tasks(self) -> None:
         for _ in range(CANCELLATIONS_MAX):  # A task may await again in its `finally` block.

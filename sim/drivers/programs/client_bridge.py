@@ -10,24 +10,27 @@ import asyncio
 import io
 import math
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from http.client import HTTPConnection
+from importlib import metadata
 from pathlib import Path
 from queue import SimpleQueue
+from random import Random
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 import trio
+from packaging.requirements import InvalidRequirement, Requirement
 from trio.testing import memory_stream_pair
 
-from meshd.client.aio import async_mesh_on
 from meshd.client.connection import CHUNK_BYTES
 from meshd.client.machine import CallCancelled, ClientMachine
-from meshd.client.mesh import mesh_on
+from meshd.daemon.access.programs import ProgramIdentity
+from meshd.host.dependencies.resolve import check_requirements
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.drivers.programs.application_world import WorldApplications
@@ -82,12 +85,18 @@ class SimulatedMachine(ClientMachine):
         self._began_at = shared.world.now
         self._rng = random_stream(shared.world.seed, host.name, "client")
         self._failure: Exception | None = None
+        self._identity: ProgramIdentity | None = None
+
+    def dedicate(self, identity: ProgramIdentity, folder: Path, ids: Random) -> None:
+        """Give this computer's clients the rights, the folder and the ids of a resident program."""
+        self._identity = identity
+        self._folder = folder
+        self._rng = ids
 
     def new_run(self, program: NodeProgram) -> SimulatedRun:
         """Return a run of a program on this computer, which has not started yet."""
         self._shared.replacements.use(WAIT_HOOKS, *changes_for(program))
-        client = mesh_on(self) if program.style == "plain" else async_mesh_on(self)
-        return SimulatedRun(program, self._shared.loop, self._host, client)
+        return SimulatedRun(program, self._shared.loop, self._host, self)
 
     def monotonic(self) -> float:
         return (self._shared.world.now - self._began_at) / SECOND
@@ -117,6 +126,15 @@ class SimulatedMachine(ClientMachine):
             f"simulated nodes cannot run a job with {key!r}: install what it needs beside the "
             "simulation, or use daemons of `meshd up`"
         )
+
+    def has_installed(self, requirements: Iterable[str]) -> bool:
+        for requirement in check_requirements(requirements):
+            if not _is_installed(requirement):
+                raise Unsupported(
+                    f"simulated nodes install nothing, and {requirement!r} is not installed beside "
+                    'the simulation: install it and require it by name, or use driver="real"'
+                )
+        return True
 
     def raise_if_stopped(self) -> None:
         if self._failure is not None:
@@ -178,7 +196,7 @@ class SimulatedMachine(ClientMachine):
             raise MeshError("no-daemon", f"the simulated node {self.name} is not running; {advice}")
         ours, theirs = memory_stream_pair()
         # A task inherits its context, and with it the clock of the program that calls.
-        Context().run(applications.nursery.start_soon, applications.serve, theirs)
+        Context().run(applications.nursery.start_soon, applications.serve, theirs, self._identity)
         return ours
 
     def close_stream(self, stream: trio.abc.Stream) -> None:
@@ -189,6 +207,17 @@ class SimulatedMachine(ClientMachine):
     def _is_in_simulation(self) -> bool:
         with suppress(RuntimeError):
             return trio.lowlevel.current_clock() is self._shared.loop
+        return False
+
+
+def _is_installed(text: str) -> bool:
+    """Return whether this process meets a requirement, or its marker excludes this platform."""
+    try:
+        wanted = Requirement(text)
+        if wanted.marker and not wanted.marker.evaluate():
+            return True
+        return wanted.specifier.contains(metadata.version(wanted.name), prereleases=True)
+    except (InvalidRequirement, metadata.PackageNotFoundError):
         return False
 
 

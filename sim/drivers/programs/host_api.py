@@ -50,7 +50,7 @@ class HostApi(PortableApi):
         self._world = world
         self._host = host
         self._driver = context.driver
-        self._guard = AccessGuard(context)
+        self.guard = AccessGuard(context)
         self._apps: dict[str, ASGIApp] = {}
         """The routes of each resource that a client has used. Each restart would pay for all."""
 
@@ -75,7 +75,7 @@ class HostApi(PortableApi):
                 refusals.append(Route(each.path, partial(_refuse, each), methods=[each.method]))
             else:
                 served.append(each)
-        app = control_app(served, self.bind, self._guard.around)
+        app = control_app(served, self.bind, self.guard.around)
         app.routes.extend(refusals)
         return app
 

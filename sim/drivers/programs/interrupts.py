@@ -55,10 +55,10 @@ def interrupt_thread(thread: threading.Thread) -> None:
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), interrupt)
 
 
-def warn_of_stuck_program() -> None:
-    """Warn that a simulation has been closed although a program's thread is still running."""
+def warn_of_stuck_program(part: str = "thread") -> None:
+    """Warn that a thread or a task of a program goes on although it has been cancelled."""
     message = (
-        "a spawned program does not end, so its thread is left behind: make no blocking calls on "
+        f"a spawned program does not end, so its {part} is left behind: make no blocking calls on "
         "an event loop, and do not catch BaseException"
     )
     warnings.warn(message, RuntimeWarning, stacklevel=2)

@@ -24,6 +24,7 @@ class NodePrograms:
     """
 
     def __init__(self, spawn: Callable[[Callable[[], Awaitable[None]]], None]) -> None:
+        self.is_cancelled = False
         self._spawn = spawn
         self._programs: defaultdict[str, list[Callable[[], ProgramRun]]] = defaultdict(list)
         self._runs: dict[str, list[ProgramRun]] = {}
@@ -41,10 +42,10 @@ class NodePrograms:
         if is_up:
             self.start(new_run())
 
-    def start(self, run: ProgramRun) -> None:
+    def start(self, run: ProgramRun, on_ended: Callable[[], None] = lambda: None) -> None:
         """Run a program once, until it ends or its node crashes."""
         self._runs.setdefault(run.program.node, []).append(run)
-        self._spawn(partial(self._run, run))
+        self._spawn(partial(self._run, run, on_ended))
 
     def on_started(self, name: str) -> None:
         """Start the programs of a node that has started."""
@@ -55,11 +56,10 @@ class NodePrograms:
         """Cancel the programs of a node that has crashed, even where they are shielded."""
         for run in self._runs.get(name, ()):
             run.crash()
-            if run.task:
-                remove_shields(run.task)
 
     def cancel(self) -> None:
         """Cancel all programs, and never start them again."""
+        self.is_cancelled = True
         self._programs.clear()
         for runs in self._runs.values():
             for run in runs:
@@ -71,7 +71,7 @@ class NodePrograms:
             for task in (run.task for run in runs if run.task):
                 remove_shields(task)
 
-    async def _run(self, run: ProgramRun) -> None:
+    async def _run(self, run: ProgramRun, on_ended: Callable[[], None]) -> None:
         name = run.program.node
         try:
             if not run.is_cancelled:
@@ -80,3 +80,4 @@ class NodePrograms:
             self._runs[name].remove(run)
             if not self._runs[name]:
                 del self._runs[name]
+            on_ended()

@@ -19,6 +19,7 @@ import trio
 
 from meshd.base.program_styles import Style
 from meshd.client.machine import CallCancelled
+from meshd.host.adapters.trio_shields import remove_shields
 from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.drivers.programs.interrupts import IS_IN_PROGRAM, ProgramInterrupt
@@ -56,6 +57,8 @@ class NodeProgram:
     has_real_clock: bool = False
     caller: threading.Thread = field(default_factory=threading.current_thread)
     """The thread that steps the simulation."""
+    code_folder: str = ""
+    """The temporary folder with the files of a resident program."""
 
 
 class Wakeup:
@@ -84,6 +87,7 @@ class ProgramRun(ABC):
         self.is_cancelled = False
         self.has_crashed = False
         self.has_failed = False
+        self.signal_handlers: dict[int, Callable[[], object]] = {}
         self._warnings: set[str] = set()
 
     @abstractmethod
@@ -126,11 +130,13 @@ class ProgramRun(ABC):
             if own := [each for each in _leaves_of(error) if not self._is_imposed(each)]:
                 self.fail(self._explained(own[0] if len(own) == 1 else error))
 
-    def crash(self) -> None:
-        """End the program because its node has crashed."""
-        self.log("WARNING", "ended by a crash of its node")
+    def crash(self, reason: str = "ended by a crash of its node") -> None:
+        """End the program at once, even where it is shielded."""
+        self.log("WARNING", reason)
         self.has_crashed = True
         self.cancel()
+        if self.task:
+            remove_shields(self.task)
 
     def cancel(self) -> None:
         """End the program, apart from its shielded cleanup."""
@@ -149,6 +155,10 @@ class ProgramRun(ABC):
         if not self.has_crashed:
             at, clock = self.times()
             self.program.log.add(at, self.program.node, self.program.title, level, text, clock)
+
+    def log_output(self, level: str, text: str) -> None:
+        """Log a text that the program itself has produced."""
+        self.log(level, text)
 
     def warn(self, message: str, line: str = "") -> None:
         """Warn once of something that a line does, by default the present one."""
@@ -170,7 +180,11 @@ class ProgramRun(ABC):
         ):
             loop.default_exception_handler(context)
         elif not self._is_imposed(error):
-            self.fail(error)
+            self.on_task_error(error)
+
+    def on_task_error(self, error: BaseException) -> None:
+        """Handle the exception of an asyncio callback, or of a task that nobody awaits."""
+        self.fail(error)
 
     def _frames(self) -> Iterator[FrameType]:
         yield from frames_of(threading.current_thread())

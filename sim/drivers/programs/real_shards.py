@@ -72,8 +72,14 @@ def admit_program(world: World, spec: JobSpec) -> None:
 
     Raises:
         MeshError: "no-candidates" if it needs `allow_commands`, or an error of `missing_runtime`.
-        Unsupported: If it needs a container image, Python packages or a pipe.
+        Unsupported: If it needs a container image, Python packages or a pipe, or if it is a
+            resident command.
     """
+    if spec.resident and not spec.resident.function:
+        raise Unsupported(
+            "a command or an image cannot be resident in simulated time: give a function as "
+            '"module:function", or use driver="real"'
+        )
     if spec.environments or spec.piped or any(work.image for work in spec.works):
         raise Unsupported(
             "simulated nodes run no job with `image`, `requirements` or a pipe: "

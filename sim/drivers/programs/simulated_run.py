@@ -22,10 +22,14 @@ from weakref import WeakKeyDictionary
 
 import trio
 
+from meshd.client.aio import async_mesh_on
+from meshd.client.machine import ClientMachine
+from meshd.client.mesh import mesh_on
 from protocols.types import Instant
 from sim.drivers.programs import real_waits
 from sim.drivers.programs.asyncio_loop import ProgramLoop
 from sim.drivers.programs.guest_loop import GuestLoop
+from sim.drivers.programs.process_state import ProcessState
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram, ProgramRun, Wakeup
 from sim.drivers.programs.real_waits import RealWait
 from sim.drivers.programs.user_lines import frames_of, user_line
@@ -79,13 +83,17 @@ class SimulatedRun(ProgramRun):
     nursery: trio.Nursery
     """The tasks that wait on behalf of the program's threads and of its asyncio loop."""
 
-    def __init__(self, program: NodeProgram, loop: GuestLoop, host: Host, client: object) -> None:
+    def __init__(
+        self, program: NodeProgram, loop: GuestLoop, host: Host, machine: ClientMachine
+    ) -> None:
         super().__init__(program)
         self.loop = loop
         self.limiter = trio.CapacityLimiter(WORKER_THREADS_MAX)
+        self.process: ProcessState | None = None
+        """The state that the program does not share with the simulation, if it has any."""
         self._host = host
         self._has_ended = False
-        self._client = client
+        self._machine = machine
         self._asyncio: ProgramLoop | None = None
         self._asyncio_wait: RealWait | None = None
         self._executors: WeakKeyDictionary[Executor, trio.CapacityLimiter] = WeakKeyDictionary()
@@ -100,10 +108,11 @@ class SimulatedRun(ProgramRun):
     # --- life cycle -----------------------------------------------------------------------------
 
     async def _call(self) -> Any:
+        trio.lowlevel.add_instrument(_CONTEXT_SWITCH)
         try:
             async with trio.open_nursery() as self.nursery:
                 try:
-                    result = await self._call_in_style(partial(self.program.function, self._client))
+                    result = await self._call_in_style()
                 finally:
                     self._has_ended = True
                     self.nursery.cancel_scope.cancel()
@@ -112,7 +121,9 @@ class SimulatedRun(ProgramRun):
             raise
         return result
 
-    async def _call_in_style(self, function: Callable[[], Any]) -> Any:
+    async def _call_in_style(self) -> Any:
+        connect = mesh_on if self.program.style == "plain" else async_mesh_on
+        function = partial(self.program.function, connect(self._machine))
         if self.program.style == "plain":
             return await self.in_thread(function, None)
         if self.program.style == "trio":
@@ -135,11 +146,12 @@ class SimulatedRun(ProgramRun):
             frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
             self.warn(f"a task that nobody has awaited raised {error!r}", user_line(frames[::-1]))
         else:
-            self.fail(error)
+            self.on_task_error(error)
 
-    def crash(self) -> None:
-        super().crash()
-        self._kill_processes()
+    def cancel(self) -> None:
+        super().cancel()
+        if self.has_crashed:
+            self._kill_processes()
 
     def refuse(self, message: str, line: str = "") -> UnsupportedWait:
         """Stop the simulation from any thread, and return the error for that thread to raise.
@@ -347,6 +359,22 @@ class SimulatedRun(ProgramRun):
 
             self._asyncio_wait = RealWait(loop.poll, line, partial(self._give_up_processes, line))
             self.loop.real_waits.open.append(self._asyncio_wait)
+
+
+class _ContextSwitch(trio.abc.Instrument):
+    """Enters a program's `ProcessState` for each step, which includes the turns of its threads."""
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        if (run := task.context.get(CURRENT_RUN)) and isinstance(run, SimulatedRun) and run.process:
+            run.process.enter()
+
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:
+        if (run := task.context.get(CURRENT_RUN)) and isinstance(run, SimulatedRun) and run.process:
+            run.process.leave()
+
+
+_CONTEXT_SWITCH = _ContextSwitch()
+"""The only instance, which trio adds to a run once however often it is asked."""
 
 
 def port_of(address: Any) -> object:

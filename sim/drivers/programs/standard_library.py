@@ -10,6 +10,7 @@ import logging
 import os
 import queue
 import random
+import sched
 import signal
 import threading
 import time
@@ -28,7 +29,7 @@ from sim.drivers.programs import real_waits
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram, ProgramRun, Wakeup
 from sim.drivers.programs.replacements import Replacement, Replacements
 from sim.drivers.programs.simulated_run import ENDLESS_BLOCK, SimulatedRun
-from sim.drivers.programs.user_lines import package_of
+from sim.drivers.programs.user_lines import package_of, user_line
 from sim.drivers.programs.worker_threads import current_worker
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
@@ -84,6 +85,9 @@ def _install_clocks(changes: Replacements) -> None:
     changes.replace(time, "monotonic", _monotonic, _simulated_run)
     changes.replace(time, "monotonic_ns", _monotonic_ns, _simulated_run)
     changes.replace(time, "sleep", _sleep, _waiting_run)
+    changes.replace(time, "ctime", _ctime, _run_with_clock)
+    changes.replace(time, "asctime", _asctime, _run_with_clock)
+    changes.replace(sched.scheduler, "__init__", _new_scheduler, _run_with_clock)
     changes.replace(threading, "_time", _time_of_timeouts, _simulated_run)
     changes.replace(queue, "time", _time_of_timeouts, _simulated_run)
     changes.replace(threading.Condition, "wait", _wait_for_notification, _notified_run)
@@ -94,6 +98,21 @@ class _RealTraveller(time_machine.Traveller):
 
     def time_ns(self) -> int:
         return time_machine.escape_hatch.time.time_ns()
+
+
+def _ctime(run: ProgramRun, real: Callable[[float], str], seconds: float | None = None) -> str:
+    return real(run.time_ns() / SECOND if seconds is None else seconds)
+
+
+def _asctime(run: ProgramRun, real: Callable[..., str], *moment: object) -> str:
+    return real(*moment or [time.localtime()])
+
+
+def _new_scheduler(
+    run: ProgramRun, real: Any, scheduler: object, timefunc: object = None, delayfunc: object = None
+) -> None:
+    """Replace the default arguments of `sched.scheduler`, which hold the real functions."""
+    real(scheduler, timefunc or time.monotonic, delayfunc or time.sleep)
 
 
 def _monotonic(run: SimulatedRun, real: object) -> float:
@@ -166,21 +185,46 @@ def _install_surroundings(changes: Replacements) -> None:
         changes.replace(vars(random)["_inst"], name, partial(_draw, name), _any_run)
     for name in ("random", "getrandbits", "gauss", "seed", "getstate", "setstate"):
         changes.replace(random, name, partial(_draw, name), _any_run)
+    changes.replace(random.Random, "__init__", _new_generator, _run_in_users_code)
     urandom = Replacement(os, "urandom", lambda run, _, size: run.ids.randbytes(size), _any_run)
     changes.assign(uuid, "os", SimpleNamespace(**vars(os) | {"urandom": urandom}))
     changes.replace(asyncio, "as_completed", _as_completed, _any_run)
     is_enabled = logging.Logger.isEnabledFor
     changes.replace(logging.Logger, "isEnabledFor", _is_logged, _any_run)
     changes.replace(logging.Logger, "handle", partial(_handle, is_enabled), _any_run)
-    # Only the main thread may set a handler, and no signal is meant for a spawned program.
-    changes.replace(signal, "signal", lambda *_: signal.SIG_DFL, _any_run)
-    changes.replace(asyncio.SelectorEventLoop, "add_signal_handler", lambda *_: None, _any_run)
+    # Only the main thread may set a handler, and no real signal is meant for a program.
+    changes.replace(signal, "signal", _set_handler, _any_run)
+    changes.replace(asyncio.SelectorEventLoop, "add_signal_handler", _add_handler, _any_run)
+
+
+def _set_handler(run: ProgramRun, real: object, number: int, handler: object) -> object:
+    run.signal_handlers.pop(number, None)
+    if callable(handler):
+        run.signal_handlers[number] = partial(handler, number, None)
+    elif handler == signal.SIG_IGN:
+        run.signal_handlers[number] = lambda: None
+    return signal.SIG_DFL
+
+
+def _add_handler(
+    run: ProgramRun, real: object, loop: object, number: int, handler: Any, *arguments: Any
+) -> None:
+    run.signal_handlers[number] = partial(handler, *arguments)
 
 
 def _draw(name: str, run: ProgramRun, real: object, /, *arguments: Any, **keys: Any) -> Any:
-    if name == "seed" and not (arguments or keys):  # It would ask the operating system.
-        return None
+    if name == "seed" and (*arguments, keys.get("a"))[0] is None:
+        return None  # It would ask the operating system.
     return getattr(run.generator, name)(*arguments, **keys)
+
+
+def _run_in_users_code(caller: FrameType) -> ProgramRun | None:
+    run = CURRENT_RUN.get()
+    return run if run and user_line([caller]) else None
+
+
+def _new_generator(run: ProgramRun, real: Any, generator: object, x: object = None) -> None:
+    real(generator, run.ids.getrandbits(64) if x is None else x)
 
 
 def _as_completed(run: ProgramRun, real: Any, fs: Iterable[Any], **keys: Any) -> Any:
@@ -204,7 +248,7 @@ def _handle(
         text = logging.Formatter().format(record)
     except Exception:  # noqa: BLE001 - as in `logging`, a wrong format must not end the program
         text = f"{record.msg} {record.args}"
-    run.log(record.levelname, text)
+    run.log_output(record.levelname, text)
     if is_enabled(logger, record.levelno):
         real(logger, record)
 

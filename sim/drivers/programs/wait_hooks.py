@@ -6,12 +6,14 @@ trio and anyio have no hooks for these, so some of their private functions are r
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import subprocess
 import threading
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
+from pathlib import Path
 from types import FrameType
 from typing import Any
 
@@ -23,6 +25,7 @@ from trio import _threads as trio_threads
 from trio._core import _run as trio_run
 
 from sim.drivers.programs.guest_loop import GuestLoop
+from sim.drivers.programs.process_state import ProcessState
 from sim.drivers.programs.program_run import CURRENT_RUN
 from sim.drivers.programs.replacements import Replacements
 from sim.drivers.programs.simulated_run import THREAD_OWNERS, SimulatedRun, port_of
@@ -57,6 +60,7 @@ def _install(changes: Replacements) -> None:
         (asyncio.BaseEventLoop, "run_forever", _run_own_loop, _any_thread),
         (trio, "run", _run_own_loop, _any_thread),
         (subprocess.Popen, "__init__", _start_process, _any_thread),
+        (os, "chdir", _change_directory, _any_thread),
         (io_manager, "wait_readable", _await_descriptor, _loop_thread),
         (io_manager, "wait_writable", _await_descriptor, _loop_thread),
         (socket.socket, "bind", _bind, _loop_thread),
@@ -130,6 +134,14 @@ def _run_own_loop(run: SimulatedRun, real: Any, *arguments: Any, **keys: Any) ->
 def _start_process(run: SimulatedRun, real: Any, process: Any, *command: Any, **keys: Any) -> None:
     real(process, *command, **keys)
     run.add_process(process)
+
+
+def _change_directory(run: SimulatedRun, real: Any, path: Any) -> None:
+    """Change the working directory of this program only."""
+    if run.process is None:
+        run.process = ProcessState(Path.cwd())
+        run.process.enter()
+    real(path)
 
 
 async def _await_descriptor(run: SimulatedRun, real: Any, manager: Any, file: Any) -> None:

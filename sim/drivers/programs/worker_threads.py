@@ -71,6 +71,8 @@ class WorkerThread:
         self._cancellations = 0
         self._is_waiting = False
         self._is_abandoned = False
+        self._wait_scope = trio.CancelScope()
+        self._interruption: BaseException | None = None
 
     def start(self, work: Callable[[], Any], submit: Callable[..., object] | None = None) -> None:
         """Give the turn to a new thread, or to a free one of the executor that has `submit`."""
@@ -124,13 +126,22 @@ class WorkerThread:
             else:
                 self.put_nowait(outcome.Error(CallCancelled()))
 
+    def interrupt(self, error: BaseException) -> None:
+        """Raise an exception from the thread's present or next `wait`, as a signal handler can."""
+        self._interruption = error
+        self._wait_scope.cancel()
+
     def _start_task(self, task: Callable[[], Awaitable[object]]) -> None:
         self._is_waiting = True
         if not self._cancellations:
             self._nursery.start_soon(self._answer, task)
 
     async def _answer(self, task: Callable[[], Awaitable[object]]) -> None:
-        answer: Any = await outcome.acapture(task)
+        with trio.CancelScope() as self._wait_scope:
+            answer: Any = None if self._interruption else await outcome.acapture(task)
+        if self._interruption:
+            answer = outcome.Error(self._interruption)
+            self._interruption = None
         if trio.current_effective_deadline() < 0:  # The program has ended.
             self.unwind()
         elif self._is_waiting:

@@ -110,10 +110,6 @@ class SteppedRun(ScenarioRunner, ABC):
             results[name] = value
             self._on_program_result()
 
-        def on_error(error: BaseException) -> None:
-            error.add_note(f"In the program {title} on {name} {self.time_and_seed()}.")
-            self._on_program_error(error)
-
         spawned = NodeProgram(
             node=name,
             title=title,
@@ -122,11 +118,15 @@ class SteppedRun(ScenarioRunner, ABC):
             seeds=random_stream(self.mesh.seed, name, "program", self._programs_on[name]),
             log=self.mesh.recorder.program_log,
             on_result=on_result,
-            on_error=on_error,
+            on_error=partial(self._fail_in_program, title, name),
             on_warning=self.warn,
             has_real_clock=has_real_clock,
         )
         self.change(partial(self._add_program, spawned))
+
+    def _fail_in_program(self, title: str, node: str, error: BaseException) -> None:
+        error.add_note(f"In the program {title} on {node} {self.time_and_seed()}.")
+        self._on_program_error(error)
 
     def time_and_seed(self) -> str:
         """Return a phrase for error messages, such as "at 1.5 s, with seed 7"."""
@@ -244,6 +244,7 @@ class HeapRun(SteppedRun):
         applications = self._applications
         if not self._machines:
             applications.loop.check_interrupt = self.stepper.check_interrupt
+            applications.on_program_error = self._fail_in_program
             self.stepper.has_programs = applications.spawned.is_any_running
             self.stepper.on_long_call = applications.report_standstill
             self.stepper.on_close.callback(self._raise_unseen)

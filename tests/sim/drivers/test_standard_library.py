@@ -3,10 +3,13 @@
 # ruff: noqa: TID251
 
 import asyncio
+import gc
 import importlib
 import logging
+import os
 import queue
 import random
+import sched
 import secrets
 import socket
 import subprocess
@@ -15,6 +18,7 @@ import threading
 import time
 import uuid
 from datetime import UTC, datetime
+from pathlib import Path
 from random import random as draw
 from time import monotonic
 from time import sleep as nap
@@ -165,3 +169,59 @@ def test_a_job_may_use_the_functions_that_are_replaced(tmp_path, monkeypatch, ca
         mesh.run_for(3)
         assert mesh.spawn("a", lambda client: client.run(job)).wait() == {"a": [5]}
     assert caplog.messages == []
+
+
+def test_ctime_and_sched_follow_the_node():
+    def program(client):
+        scheduler = sched.scheduler()
+        scheduler.enter(2, 0, int)
+        scheduler.run()
+        return time.ctime() == time.asctime() == time.ctime(time.time())
+
+    assert run(program) == (True, 2)
+
+
+def test_generators_without_a_seed_follow_that_of_the_run():
+    def program(client):
+        random.seed(None)
+        return random.random(), random.Random().random()
+
+    assert run(program) == run(program)
+
+
+@pytest.mark.long
+def test_a_working_directory_is_private_and_a_log_file_goes_on_after_a_crash():
+    def program(client, name):
+        os.chdir(client.folder)
+        logger = logging.getLogger(f"on-board-{name}")
+        if not logger.handlers:
+            logger.addHandler(logging.FileHandler("log"))
+        logger.warning(name)
+        time.sleep(10)
+        return Path("log").read_text().split()
+
+    before = Path.cwd()
+    with Simulation(PAIR) as mesh:
+        spawned = [mesh.spawn(name, program, name) for name in "ab"]
+        mesh.run_for(1)
+        mesh.kill("a", lasting=1)
+        assert [each.wait() for each in spawned] == [{"a": ["a", "a"]}, {"b": ["b"]}]
+        assert Path.cwd() == before
+
+
+@pytest.mark.long
+def test_a_task_that_swallows_every_exception_is_never_resumed():
+    caught = set()
+
+    async def program(client):
+        while GeneratorExit not in caught:
+            try:
+                await asyncio.sleep(10)
+            except BaseException as error:  # noqa: BLE001 - as a bare `except` does
+                caught.add(type(error))
+
+    with pytest.warns(RuntimeWarning, match="task is left behind"), Simulation(PAIR) as mesh:
+        mesh.spawn("a", program)
+    del mesh
+    gc.collect()
+    assert caught == {asyncio.CancelledError}

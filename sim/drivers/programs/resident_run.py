@@ -1,0 +1,157 @@
+"""`ResidentRun`, one start of a resident function on a simulated node.
+
+It does in simulated time what `meshd.client.resident_main` does in a process of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pkgutil
+import signal
+import sys
+import traceback
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from types import FrameType
+from typing import Any, TextIO
+
+import trio
+
+from meshd.base.program_styles import style_of
+from meshd.client.machine import ClientMachine
+from sim.drivers.programs.guest_loop import GuestLoop
+from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram
+from sim.drivers.programs.simulated_run import SimulatedRun
+from sim.drivers.programs.user_lines import package_of
+from sim.engine.host import Host
+from sim.outcomes.program_log import TEXT_CHARS_MAX
+from sim.scenario.errors import Unsupported
+
+__tracebackhide__ = True  # pytest then shows a user's frames without these between them.
+
+
+class ResidentRun(SimulatedRun):
+    """A run that imports its function first, and whose exception ends only itself.
+
+    Args:
+        program: Its function and style are replaced by those that `target` names.
+        target: The function, as "module:function".
+        on_text: Receives what a real process would write to standard output or error.
+    """
+
+    def __init__(
+        self,
+        program: NodeProgram,
+        loop: GuestLoop,
+        host: Host,
+        machine: ClientMachine,
+        target: str,
+        on_text: Callable[[str], None],
+    ) -> None:
+        super().__init__(program, loop, host, machine)
+        self.error = ""
+        """The exception that has ended the program in one line, or "" if none has."""
+        self.stop_requested = trio.Event()
+        """Setting this has the effect of SIGTERM."""
+        self._target = target
+        self._on_text = on_text
+        self._unfinished_line = ""
+
+    async def _call_in_style(self) -> Any:
+        await trio.lowlevel.checkpoint()  # The next step has the program's own modules.
+        try:
+            function = pkgutil.resolve_name(self._target)
+            self.program = replace(self.program, function=function, style=style_of(function))
+            self.nursery.start_soon(self._handle_stop)
+            return await super()._call_in_style()
+        finally:
+            self._kill_processes()
+            if self._unfinished_line:
+                self.write("\n")
+
+    async def _handle_stop(self) -> None:
+        await self.stop_requested.wait()
+        self.log("INFO", "asked to stop")
+        handler = self.signal_handlers.get(signal.SIGTERM)
+        if self._asyncio:
+            self._asyncio.call_soon(handler or self._asyncio.main.cancel)
+        elif self.program.style == "trio":
+            (handler or self.cancel)()
+        else:
+            try:
+                await self.in_thread(handler or sys.exit, None)
+            except (Exception, SystemExit) as error:  # noqa: BLE001 - the function raises it
+                for worker in self._workers[:1]:
+                    worker.interrupt(error)
+
+    def fail(self, error: BaseException) -> None:
+        if isinstance(error, Unsupported):  # A daemon would not have failed here.
+            super().fail(error)
+        elif not self.has_crashed:
+            self._log_error(error)
+            while isinstance(error, BaseExceptionGroup):
+                error = error.exceptions[0]
+            self.error = f"{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
+            traceback.clear_frames(error.__traceback__)  # This closes its files, as an exit does.
+
+    def on_task_error(self, error: BaseException) -> None:
+        """Only log the error, as asyncio does on a daemon."""
+        if isinstance(error, Unsupported):
+            self.fail(error)
+        else:
+            self._log_error(error)
+            self.warn(f"a task that nobody has awaited raised {error!r}", self.program.title)
+
+    def _log_error(self, error: BaseException) -> None:
+        summary = traceback.TracebackException.from_exception(error)
+        files = [frame.filename for frame in summary.stack]
+        own = (at for at, file in enumerate(files) if file.startswith(self.program.code_folder))
+        del summary.stack[: next(own, len(files))]
+        self.log_output("ERROR", "".join(summary.format()).rstrip())
+
+    def _is_imposed(self, error: BaseException) -> bool:
+        is_exit = isinstance(error, SystemExit | asyncio.CancelledError)
+        return (is_exit and self.stop_requested.is_set()) or super()._is_imposed(error)
+
+    def _explained(self, error: BaseException) -> BaseException:
+        return error
+
+    def log_output(self, level: str, text: str) -> None:
+        text = text.replace(f"{self.program.code_folder}/", "")
+        super().log_output(level, text)
+        if not self.has_crashed:
+            self._on_text(f"{text}\n")
+
+    def write(self, text: str) -> None:
+        """Log each complete line that the program prints."""
+        *lines, rest = (self._unfinished_line + text).split("\n")
+        self._unfinished_line = rest[-TEXT_CHARS_MAX:]
+        for line in lines:
+            self.log_output("INFO", line)
+
+
+def resident_run(caller: FrameType) -> ResidentRun | None:
+    """Return the run of the calling resident program, or None for any other code."""
+    run = CURRENT_RUN.get()
+    return run if isinstance(run, ResidentRun) else None
+
+
+class ProgramOutput:
+    """Standard output or error, which leads to the log of the resident program that writes."""
+
+    def __init__(self, stream: TextIO) -> None:
+        self._stream = stream
+
+    def write(self, text: str) -> int:
+        caller = sys._getframe(1)
+        if (run := resident_run(caller)) is None:
+            return self._stream.write(text)
+        if package_of(caller) != "logging":  # The log has its records already.
+            run.write(text)
+        return len(text)
+
+    def writelines(self, lines: Iterable[str]) -> None:
+        self.write("".join(lines))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
