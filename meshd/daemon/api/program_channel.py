@@ -49,7 +49,7 @@ async def _next_connection(channel: socket.socket) -> trio.SocketStream:
             with ours:
                 with theirs:
                     socket.send_fds(channel, [b"."], [theirs.fileno()])
-                await trio.lowlevel.wait_readable(ours)
+                await trio.lowlevel.wait_readable(ours.fileno())
                 return trio.SocketStream(trio.socket.socket(fileno=ours.detach()))
         await trio.sleep(_RETRY_S)
 

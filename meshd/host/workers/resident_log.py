@@ -40,8 +40,8 @@ class ResidentLog:
         """Read and report the program's output until cancelled."""
         while True:
             await trio.lowlevel.wait_readable(self._reader)
-            with trio.move_on_after(_REPORT_S):
-                while True:
+            with trio.move_on_after(_REPORT_S) as batch:
+                while not batch.cancel_called:
                     self._read()
                     await trio.sleep(_READ_S)
                     await trio.lowlevel.wait_readable(self._reader)

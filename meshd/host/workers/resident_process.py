@@ -90,6 +90,7 @@ class ResidentProcess:
         return max(0.0, self._cpu_s - before)
 
     async def _run_logged(self, log: ResidentLog, channel: int) -> str:
+        message = ""
         try:
             async with AsyncExitStack() as held:
                 with self._until_stop:
@@ -97,15 +98,15 @@ class ResidentProcess:
                     mark = mark_of(self._folder)
                     files = ResidentFiles(bytes(self._folder), mark, log.writer, channel, lock)
                     self._worker = await self._start(held, files, log)
-                    return await self._await_end(self._worker, log)
-                if self._worker is not None:
+                    message = await self._await_end(self._worker, log)
+                if self._until_stop.cancelled_caught and self._worker is not None:
                     with trio.move_on_after(STOP_GRACE_S):
                         await self._worker.stop_command()
         except MeshError as error:
             return f"{error.message} [{error.code}]"
         except (OSError, psutil.Error) as error:
             return cannot_run(error)
-        return ""
+        return message
 
     async def _start(
         self, held: AsyncExitStack, files: ResidentFiles, log: ResidentLog

@@ -148,6 +148,8 @@ async def arguments(shared: SharedDaemon, request: str, route: dict, document: d
         body = sample(content["application/json"]["schema"], document)
         if path.endswith("update"):
             body = {"spec": ECHO}
+        elif path == "/v1/residents":
+            body |= {"spec": ECHO}
         elif body.keys() & {"spec", "parts"} and not path.endswith("plan"):
             body = await shared.body(way, "new")
     return {
