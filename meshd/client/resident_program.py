@@ -74,7 +74,7 @@ def build_resident(
     entries, faults = collect_files(parsed.folder, parsed.job.file_names)
     if faults:
         raise InputError("unreadable-file", f"the program's files have just changed: {faults[0]}")
-    requirements = given.get("requirements", ())
+    requirements = as_names(given.get("requirements", ()))
     if isinstance(program, str):
         settings["function"] = program
         warnings = check_entry_point(
@@ -144,7 +144,7 @@ def _parse(name: str, program: Program, options: Mapping[str, Any]) -> ParsedJob
 def _add_wheels(
     client: Client,
     job: BuiltJob,
-    requirements: Iterable[str],
+    requirements: Sequence[str],
     nodes: Sequence[str],
     warn: Callable[[str], None],
 ) -> None:
@@ -152,13 +152,12 @@ def _add_wheels(
     from meshd.client.requirements import add_requirements
     from meshd.host.dependencies.resolve import check_requirements
 
-    wanted = check_requirements(requirements)
-    if client.machine.has_installed(wanted):
+    if client.machine.has_installed(check_requirements(requirements)):
         return
     known = [row["name"] for row in client.get("/v1/nodes")]
     named = [text for text in nodes if "*" not in text]
     named += [name for name in known if any(fnmatchcase(name, text) for text in nodes)]
     placement = job.spec["placement"]
     job.spec.update(python=python_version(), placement=placement | {"nodes": named})
-    add_requirements(client, job, wanted, may_wait=True, warn=warn)
+    add_requirements(client, job, requirements, may_wait=True, warn=warn)
     job.spec["placement"] = placement

@@ -10,6 +10,7 @@ import pytest
 from meshd.client.connection import Client
 from meshd.client.resident_program import build_resident
 from meshd.host.adapters.folder_archive import list_entries, unpack
+from meshd.host.dependencies.resolve import check_requirements
 from protocols.bounds import FILES_MAX
 from protocols.errors import InputError
 
@@ -59,6 +60,20 @@ def test_a_function_that_may_exist_is_accepted_without_running_its_module(tmp_pa
     (tmp_path / "fire.py").write_text(source)
     settings = built(tmp_path, ports="orders").spec["resident"]
     assert settings == {"function": "fire:watch", "ports": ["orders"]}
+
+
+def test_a_wheel_is_resolved_only_for_the_platforms_of_the_chosen_nodes(tmp_path, monkeypatch):
+    (wheel := tmp_path / "fire-1.0-py3-none-any.whl").touch()
+    monkeypatch.setattr(Client, "get", lambda *_: [{"name": "ground"}, {"name": "s-1"}])
+    asked = []
+
+    def add(client, job, requirements, **_):
+        asked.append((check_requirements(requirements), job.spec["placement"]["nodes"]))
+
+    monkeypatch.setattr("meshd.client.requirements.add_requirements", add)
+    job = built(tmp_path, files=[], requirements=[str(wheel)])
+    assert asked == [([wheel.as_uri()], ["s-1"])]
+    assert not job.spec["placement"]["nodes"]
 
 
 def test_a_forgotten_module_gets_a_warning(tmp_path):
