@@ -43,7 +43,6 @@ from meshd.scheduler.residents.copy_rows import COPY_ROW, CopyRow, Version
 from meshd.scheduler.residents.peers import node_view, operator_refusal
 from meshd.scheduler.residents.supervisor import Supervisor
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF
-from meshd.scheduler.standing.member import FETCH_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
 from protocols.jobspec import NO_OPTIONS, JobSpec
 from protocols.platforms import image_for
@@ -55,6 +54,9 @@ RESIDENTS_MAX = 8
 
 RECORDS_MAX = 256
 """Maximum number of programs that a node remembers, including stopped and removed ones."""
+
+FETCH_BACKOFF = Backoff(10 * SECOND, MINUTE)
+"""Delay before a failed download is retried. It stays short, so that an update misses no pass."""
 
 LOG_BACKOFF = Backoff(SECOND, 10 * MINUTE)
 """Delay of a report whose only news is output. It doubles with each such report of a run."""
@@ -207,6 +209,7 @@ class ResidentMember:
                 process.heartbeat_at = now
             case ResidentEnded(run=process.run):
                 copy.supervisor.on_ended(event.message, now)
+                copy.saved = None  # Its last output is stored, even if nothing else has changed.
             case ResidentLogged(run=process.run):
                 copy.supervisor.log(event.text)
                 if copy.is_acknowledged and not copy.has_new_output:

@@ -5,25 +5,34 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from msgspec import msgpack
+from msgspec.inspect import type_info
 
 from meshd.core import (
     ClockStepped,
     Leaving,
+    PayloadOffered,
     RecordsLoaded,
     ReplicaLoadChanged,
+    ResidentEnded,
     ResidentLoadChanged,
     ResidentLogged,
     TimerFired,
 )
 from meshd.core.residents import RemoveResident, StopResident
 from meshd.node.requests import residents as requests
+from meshd.node.stored_rows import check_rows
 from meshd.scheduler.residents import member, origin
 from protocols.certificate import Revocations
 from protocols.cid import cid_of
 from protocols.errors import MeshError
-from protocols.resident import LOG_CHARS_MAX
+from protocols.resident import LOG_CHARS_MAX, RESIDENT_PORT
 from protocols.types import HOUR, SECOND, NodeId
+from sim.world import World, WorldOptions
+from tests.odd_peers.alterations import plain
+from tests.odd_peers.scene import alterations_in
 from tests.scheduler.residents.resident_fleet import COMMANDS, Fleet, running
+from tests.scheduler.zones.zone_worlds import ONE_RING, lattice_and_plan
 from tests.sim.operator_statements import ONE, operator_says, serial_of
 
 STOP = StopResident("fire")
@@ -65,12 +74,15 @@ def test_an_orderly_restart_is_no_failure_and_keeps_the_time_run() -> None:
     fleet.start()
     fleet.wait(6)
     fleet.world.inject(fleet.world.host("b"), Leaving())
+    fleet.wait(0.1)
+    fleet.world.inject(fleet.world.host("b"), ResidentLogged(run_on_b(fleet), "goodbye"))
     fleet.wait(1)
     fleet.reboot("b")
     fleet.wait(1)
     assert fleet.states("b") == "b proving 1"
     fleet.wait(4)
     assert (fleet.states("b"), fleet.row("b").restarts) == ("b running 1", 0)
+    assert fleet.row("b").log == "goodbye"
 
 
 @pytest.mark.parametrize("watchdog_s", [0, 5])
@@ -100,6 +112,25 @@ def test_its_load_adds_to_that_of_model_replicas(monkeypatch: pytest.MonkeyPatch
     for event in (ReplicaLoadChanged(0.25), ResidentLoadChanged(0.5), ReplicaLoadChanged(0)):
         node.handle(event, world.now)
     assert loads == [0.25, 0.75, 0.5]
+
+
+@pytest.mark.long
+def test_a_far_satellite_of_an_operators_lattice_runs_a_program() -> None:
+    spec, plan = lattice_and_plan(ONE_RING)
+    fleet = Fleet()
+    world = fleet.world = World(1, plan, physics=replace(ONE, lattice=spec, allow_commands=True))
+    for number, site in enumerate(plan.names):
+        world.add({0: "a", len(plan.names) // 2: "b"}.get(number, site), site, COMMANDS)
+    world.start()
+    fleet.wait(5)
+    world.introduce(world.host("a"), [world.host("b").id])
+    fleet.start(on="b")
+    fleet.wait(30)
+    assert fleet.states() == "b running 1"
+    fleet.reboot("a")
+    fleet.ask(STOP)
+    fleet.wait(120)
+    assert fleet.states() == "b stopped 1"
 
 
 # --- updates -------------------------------------------------------------------------------------
@@ -317,3 +348,28 @@ def test_only_the_latest_tombstones_are_kept(monkeypatch: pytest.MonkeyPatch) ->
         fleet.ask(RemoveResident(name))
     for node in "ab":
         assert [key[-1] for key in fleet.backup(node) if key.startswith("resident-")] == ["y", "z"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("source", "destination"), ["ab", "ba"])
+def test_no_altered_order_or_report_ends_a_node(source: str, destination: str) -> None:
+    fleet = running(WorldOptions(check_invariants=False))
+    world = fleet.world
+    world.residents.perform = lambda host, effect: True
+    rollout = world.node("a").residents.origin.rollouts["fire"]
+    message = rollout.row.order if source == "a" else rollout.nodes[world.host("b").id].report
+    alterations = list(alterations_in(world).of(plain(message), type_info(type(message))))
+    # An extreme stamp or time would make the node ignore all later messages.
+    alterations.sort(key=lambda each: each[0].startswith((".stamp", ".sent_at")))
+    for number, (what, value) in enumerate(alterations, start=1):
+        if what.startswith(".spec"):
+            value[2] = message.stamp + number
+        if len(payload := msgpack.encode(value)) < 30_000:
+            to = world.host(destination).id
+            sent = PayloadOffered(world.next_packet_id(source), to, RESIDENT_PORT, payload, HOUR)
+            world.inject(world.host(source), sent)
+            world.inject(world.host("b"), ResidentEnded(run_on_b(fleet)))
+            fleet.wait(0.02)
+    fleet.ask(STOP)
+    assert not fleet.row("c").is_active
+    assert not check_rows(tuple(fleet.backup(destination).items())).set_aside
