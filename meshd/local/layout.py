@@ -22,7 +22,6 @@ from meshd.host.adapters.laboratory_folder import check_shape
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.config import check_settings
 from meshd.local.fleet import SIMULATED_LINK_KEYS, FleetNodeKeys, FleetTables, site_settings
-from meshd.orbits.sky.timescale import format_time, parse_time
 from protocols.errors import InputError, MeshError
 from protocols.types import Duration, Instant
 
@@ -59,6 +58,8 @@ class LocalClock(msgspec.Struct, frozen=True):
 
     def view(self, real: Instant) -> dict[str, Any]:
         """Return the mission time at a real time, together with the daemons' settings."""
+        from meshd.orbits.sky.timescale import format_time  # Only a fleet needs to load NumPy.
+
         now = self.epoch + round((real - self.anchor) * self.speed)
         return {"time": format_time(now), **self.flags()}
 
@@ -127,7 +128,8 @@ class LocalLayout(msgspec.Struct, frozen=True):
             if self.settings.get(name, {}) != wanted.settings.get(name, {}):
                 return f"has other {'orbits or hardware' if self.clock else 'hardware'} at {name}"
         if self.clock and self.clock != wanted.clock:
-            return f"has run from {format_time(self.clock.epoch)} at --speed {self.clock.speed:g}"
+            start = self.clock.view(self.clock.anchor)["time"]
+            return f"has run from {start} at --speed {self.clock.speed:g}"
         return ""
 
 
@@ -192,6 +194,8 @@ def _read_fleet(
     document: ParsedDocument, folder: Path, warn: Callable[[str], None]
 ) -> tuple[dict[str, dict[str, Any]], LocalClock]:
     """Return the settings of each site of a scenario with orbits, and its unstarted clock."""
+    from meshd.orbits.sky.timescale import parse_time  # Only a fleet needs to load NumPy.
+
     fleet = document.convert(FleetTables)
     faults: list[KeyFault] = []
     with _collect(faults, "epoch"):
