@@ -19,6 +19,8 @@ These kinds of seeds are special:
 - One in 12, except fleets (`--overload`): links of at most 4 Mb/s, which are offered 1.5 to 10
   times their rate.
 - One in 3, except the first 1,000 of each million: larger and unequal budgets for transfers.
+- One in 3 below 3,000,000, except constellations and the first 140 of each million: a resident
+  program, with good and bad updates and stops.
 - 500,000 to 999,999: restores from backups.
 - 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
   cores and memory. Some small clusters also get jobs that provoke backfilling.
@@ -68,6 +70,7 @@ from sim.fuzz.passes import PassScenario
 from sim.fuzz.recovery_time import RECOVERY_S as RECOVERY_S
 from sim.fuzz.recovery_time import with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
+from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_residents
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
 from sim.fuzz.silences import SILENCE_SEEDS, silence_scenario
 from sim.fuzz.sky_updates import SkyUpdateScenario
@@ -138,6 +141,8 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         scenario = with_recovery_time(scenario)
     if seed % CLUSTER_FIRST_SEED >= BUDGETS_FIRST_SEED:
         scenario = with_budgets(random_stream(seed, "budgets"), scenario)
+    if seed % CLUSTER_FIRST_SEED >= RESIDENTS_FIRST_SEED and seed < CHAIN_SEEDS.start:
+        scenario = with_residents(random_stream(seed, "residents"), scenario)
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
 
 

@@ -16,6 +16,7 @@ from sim.scenario.actions import (
     PublishSky,
     Serve,
     ServeModel,
+    StartResidentAction,
     StopModel,
     Submit,
 )
@@ -66,6 +67,7 @@ CONFIGURED: dict[str, Callable[[Scenario], object]] = {
     "strict submission": _has_job(lambda job: job.strict),
     "colliding ids": _has_colliding_ids,
     "services": _has_action(Serve),
+    "resident programs": _has_action(StartResidentAction),
     "streams": _has_action(OpenStream),
     "served models": _has_action(ServeModel),
     "language models": _has_action(ServeModel, lambda action: action.stages),

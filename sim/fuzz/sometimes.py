@@ -74,6 +74,11 @@ SOMETIMES = (
     "a standby took over as a model's controller",
     "a model was cancelled: name-conflict",
     "a model was cancelled: revoked",
+    # resident programs
+    "a resident program was updated",
+    "a resident program was rolled back",
+    "a resident program was stopped",
+    "an update was held behind its canary",
     # executors
     "a worker was lost with unanswered calls",
     "an idle worker gave up its slot",

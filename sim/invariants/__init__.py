@@ -64,6 +64,7 @@ from sim.invariants.recruitment import GuardianRecruitment
 from sim.invariants.removals import OutputsInUse, RemovedJobs
 from sim.invariants.renewals import CertificateRenewals
 from sim.invariants.replication import ReplicationSafety
+from sim.invariants.residents import ResidentRollouts, SingleResidents
 from sim.invariants.reuse import ReusedOutputs
 from sim.invariants.revocations import FinalRevocations
 from sim.invariants.revoked_jobs import RevokedJobs
@@ -110,6 +111,8 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     GuardedServiceSafety,
     StandingResults,
     StandingOutcomes,
+    SingleResidents,
+    ResidentRollouts,
     FinalRevocations,
     RevokedJobs,
     RemovedJobs,

@@ -13,6 +13,7 @@ from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
 from protocols.features import STREAM_PORT
 from protocols.files import FILE_PORT
 from protocols.forward import Packet
+from protocols.resident import RESIDENT_PORT
 from protocols.types import SECOND, Cid, JobId
 from protocols.zones import ZONE_PORT
 from sim.engine.host import Host
@@ -69,6 +70,8 @@ class Leftovers:
             return False
         if packet.port == FILE_PORT:  # A follower polls for as long as it runs.
             return True
+        if packet.port == RESIDENT_PORT:  # Orders are refreshed, and every restart is reported.
+            return True
         is_fresh = self._simulator.now <= packet.sent_at + EXPIRY_SLACK_NS
         if packet.port == REPORT_PORT and is_fresh and self._gone:
             return True  # A packet for a node that is gone may have just expired.
@@ -100,6 +103,10 @@ class Leftovers:
     def _is_held_by_stuck_job(self, node: Node, cid: Cid) -> bool:
         return self._excuse(lambda stuck: stuck.count_holds(node, cid) > 0)
 
+    def _is_lost_resident_file(self, node: Node, cid: Cid) -> bool:
+        is_wanted = any(cid in copy.row.cids for copy in node.residents.member.installed())
+        return is_wanted and waive_lost_files(self._simulator, self._reached, [cid])
+
     def _check_letters(self, host: Host, node: Node) -> None:
         letters = [
             each for each in node.letters.outbox.view() if each.posted.destination not in self._gone
@@ -118,7 +125,8 @@ class Leftovers:
 
     def _check_work(self, host: Host, node: Node) -> None:
         for fetch in node.blobs.view():
-            is_fine = self._is_held_by_stuck_job(node, fetch.cid)
+            is_stuck = self._is_held_by_stuck_job(node, fetch.cid)
+            is_fine = is_stuck or self._is_lost_resident_file(node, fetch.cid)
             require(is_fine, "no fetch runs forever", host.name, fetch)
         # A rollback loses a service's latest state, and the older state has been released.
         finite = (service for service in node.services.view() if service.row.turns)
@@ -152,6 +160,16 @@ class Leftovers:
     @staticmethod
     def _require_none(items: Sequence[object], invariant: str, host: Host) -> None:
         require(not items, invariant, host.name, items[:1])
+
+
+def waive_lost_files(simulator: Simulator, reached: Counter[str], cids: Iterable[Cid]) -> bool:
+    """Return whether a fault has left no node with a copy of one of a resident program's files."""
+    stores = [host.blobs for host in simulator.hosts.values()]
+    gone = [cid for cid in cids if all(store.size(cid) is None for store in stores)]
+    is_damaged = any(store.is_lost(cid) for store in stores for cid in gone)
+    return waive(reached, Waiver.DAMAGED_BLOB, is_damaged) or waive(
+        reached, Waiver.LOST_RESIDENT, bool(gone and simulator.disk_faults)
+    )
 
 
 def roots_of(node: Node) -> Counter[Cid]:

@@ -65,6 +65,12 @@ class Waiver(StrEnum):
 
     The waiver applies only if the node that served or stopped it lost its disk, or was revoked.
     """
+    LOST_RESIDENT = "lost-resident"
+    """A node lacks the latest version of a resident program.
+
+    The waiver applies only if the program's origin has lost that version with its disk, or if no
+    node has one of its files after a disk was lost or restored.
+    """
     LOST_LETTERS = "lost-letters"
     """A letter is lost, repeated or held back.
 
@@ -91,7 +97,7 @@ class Waiver(StrEnum):
     """
     DAMAGED_BLOB = "damaged-blob"
     """A run starts without a blob, a job fails with `blob-damaged`, or a result has no blob at its
-    sink.
+    sink. A version of a resident program cannot start, if no node has a good copy of its file.
 
     The waiver applies only if a store has deleted that very blob as damaged, and has not got it
     back.

@@ -22,6 +22,7 @@ IN_CI = (
     "contact-end-late",
     "dial-once",
     "letters-not-restored",
+    "resident-exit-not-awaited",
     "state-lost-with-its-turn",
     "stop-lost-in-partition",
 )

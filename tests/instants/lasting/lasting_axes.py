@@ -154,4 +154,11 @@ FEATURES = {
         ]
     ),
     "ledger": Feature([_action("serve", turns=3, every="2s", guardians=3, state_bytes=40_000)]),
+    # On cables, the canary is proving the update at `busy_s`.
+    "resident": Feature(
+        [
+            _action("start-resident", at_s=5, on=_WORKERS, healthy_after="2s"),
+            _action("update-resident", canary="b", healthy_after="2s", program_bytes=70_000),
+        ]
+    ),
 }

@@ -33,6 +33,7 @@ CI_CELLS = (
     "ledger:ring:isolated:b:during:15m",
     "model:ring:isolated:b:during:15m",
     "letters:line:drained:d:before:15m",
+    "resident:ring:cut:ab:during:15m",
 )
 """The cells that CI runs. They have each feature, mesh and fault at least once."""
 
@@ -62,6 +63,7 @@ LONG_CELLS = (
     "service:line:dead:b:during:2h",
     "ledger:line:dead:d:before:2h",
     "letters:line:dead:d:before:2h",
+    "resident:passes:dead:b:during:2h",
 )
 """The faults of two hours. Each strikes what the work needs, or the run would end long before."""
 

@@ -11,10 +11,11 @@ from protocols.types import SECOND
 from sim.drivers.heap.discrete_event import run_mesh
 from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.outcomes.outcome import Outcome
-from sim.scenario.actions import Infer, Publish, Serve, Standing
+from sim.scenario.actions import Infer, Publish, Serve, Standing, UpdateResidentAction
 from sim.scenario.files import scenario_from_mapping
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
+from sim.world import World
 from tests.instants.lasting.lasting_axes import BEGIN_S, FEATURES, MESHES
 from tests.instants.lasting.lasting_cells import Cell
 
@@ -96,3 +97,14 @@ def _states(scenario: Scenario, outcome: Outcome, runner: ScenarioRunner) -> Ite
                 for file in (each for each in scenario.timeline if isinstance(each, Publish)):
                     codes = [result.code for result in results if result.file == file.name]
                     yield " and ".join(codes) or RUNNING
+            case UpdateResidentAction():
+                yield "updated" if _is_updated(runner.mesh.world, action) else RUNNING
+
+
+def _is_updated(world: World, update: UpdateResidentAction) -> bool:
+    """Return whether a program's origin shows that all its nodes have proven the second version."""
+    host = world.host(update.source)
+    if host.node is None:
+        return False
+    view = host.node.residents.find(update.name, host.local_time(world.now))
+    return {(each.state, each.version) for each in view.nodes} == {("running", 2)}

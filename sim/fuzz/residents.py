@@ -1,0 +1,73 @@
+"""Adds a resident program, with good and bad updates and stops, to some generated scenarios."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshd.base.units import parse_duration
+from protocols.types import SECOND
+from sim.faults.registry import format_seconds
+from sim.scenario.actions import (
+    Action,
+    StartResidentAction,
+    StopResidentAction,
+    UpdateResidentAction,
+)
+from sim.scenario.schema import Scenario
+
+RESIDENTS_FIRST_SEED = 140
+"""The first seed of each million that may have a resident program."""
+
+RESIDENTS_SHARE = 1 / 3
+"""Probability that such a seed has one, if its scenario lists its members."""
+
+FIRST_START_S = 5
+"""Earliest time at which the program is started, in seconds after the start of the scenario."""
+
+PROVING_MAX_S = 20
+"""Longest time that a version needs to be proven, which a mesh's time to recover must cover."""
+
+
+def with_residents(rng: Random, scenario: Scenario) -> Scenario:
+    """Return the scenario, perhaps with a program that is updated and stopped among its faults."""
+    if rng.random() >= RESIDENTS_SHARE or not scenario.members or scenario.liveness is None:
+        return scenario
+    fleet = scenario.members[:: scenario.node.operators or 1]  # Operators take turns at the nodes.
+    origin = rng.choice((fleet[0], rng.choice(fleet)))
+    nodes = tuple(rng.sample(fleet, min(len(fleet), rng.randint(2, 4))))
+    busy_s = parse_duration(scenario.liveness.at) / SECOND
+    start_s = rng.choice((FIRST_START_S, rng.uniform(FIRST_START_S, busy_s / 3)))
+    first = _version(rng, busy_s, is_good=rng.random() < 0.9)
+    actions: list[Action] = [
+        StartResidentAction(source=origin, on=nodes, at=format_seconds(start_s), **first)
+    ]
+    for _ in range(rng.randint(1, 4)):
+        at = format_seconds(rng.uniform(start_s, busy_s - 1))
+        if rng.random() < 0.25:
+            source = rng.choice((origin, origin, rng.choice(nodes)))
+            actions.append(StopResidentAction(source=source, at=at))
+        else:
+            canary = tuple(rng.sample(nodes, min(len(nodes), rng.choice((0, 1, 1, 2)))))
+            keys = _version(rng, busy_s, is_good=rng.random() < 0.5)
+            actions.append(UpdateResidentAction(source=origin, canary=canary, at=at, **keys))
+    return replace(scenario, timeline=(*scenario.timeline, *actions))
+
+
+def _version(rng: Random, busy_s: float, *, is_good: bool) -> dict[str, Any]:
+    """Return the keys of a version. A bad one usually fails before it is proven."""
+    proving_s = rng.uniform(1, min(busy_s / 8, PROVING_MAX_S))
+    keys = {
+        "healthy_after": format_seconds(proving_s),
+        "program_bytes": rng.choice((1_000, 70_000)),
+    }
+    if is_good:  # Frequent heartbeats would make a long run slow.
+        return keys | {"watchdog": format_seconds(rng.choice((0, 0, busy_s / 10)))}
+    behaviour = rng.choice(("crash", "hang"))
+    return keys | {
+        "behaviour": behaviour,
+        "fails_after": format_seconds(proving_s * rng.choice((0.01, 0.2, 0.5, 0.5, 3))),
+        "watchdog": format_seconds(proving_s / 4 if behaviour == "hang" else 0),
+    }

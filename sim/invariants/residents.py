@@ -1,0 +1,208 @@
+"""Invariants of resident programs: a node runs at most one copy, and ends on the right version."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from functools import partial
+
+from meshd.core import (
+    Effect,
+    Persist,
+    ResidentCommanded,
+    ResidentEnded,
+    RunResident,
+)
+from meshd.core.residents import ResidentView, StopResident
+from protocols.types import Cid, NodeId
+from sim.engine.disk_loss import DiskLoss
+from sim.engine.host import Host
+from sim.engine.simulator import Simulator
+from sim.invariants.invariant import Invariant, Step, require
+from sim.invariants.leftovers import waive_lost_files
+from sim.invariants.liveness import living_hosts
+from sim.invariants.waivers import Waiver, waive
+from sim.outcomes.recorder import OutcomeRecorder
+
+ONE_COPY = "a node runs at most one copy of a resident program"
+"""The name of the invariant that `SingleResidents` checks."""
+
+CONVERGED = "a node runs the ordered version, has rolled back, or waits for a canary"
+"""The name of the main invariant that `ResidentRollouts` checks."""
+
+TRIALS_MAX = 3
+"""Number of failures after which the manual promises the rollback of an unproven version."""
+
+
+class SingleResidents(Invariant):
+    """Checks that a node starts a program only after its previous process has ended."""
+
+    triggers = (ResidentEnded,)
+    effect_triggers = (RunResident,)
+
+    def __post_init__(self) -> None:
+        self._names: defaultdict[NodeId, dict[str, str]] = defaultdict(dict)
+        """The name of the program of each live process, by node and run."""
+
+    def on_effect(self, host: Host, effect: Effect) -> None:
+        assert isinstance(effect, RunResident)
+        names = self._names[host.id]
+        require(effect.name not in names.values(), ONE_COPY, host.name, effect.run, *names)
+        names[effect.run] = effect.name
+
+    def after_event(self, host: Host, step: Step) -> None:
+        if isinstance(step.event, ResidentEnded):
+            self._names[host.id].pop(step.event.run, None)
+
+    def on_killed(self, host: Host) -> None:
+        self._names.pop(host.id, None)
+
+
+@dataclass(slots=True)
+class _History:
+    """The runs of one program on one node, since that node last lost its disk."""
+
+    latest: RunResident
+    is_alive: bool = True
+    starts: Counter[int] = field(default_factory=Counter)
+    """The number of times that each version was started."""
+    proven: set[int] = field(default_factory=set)
+
+
+class ResidentRollouts(Invariant):
+    """Checks that after recovery the processes on every node are those that were ordered.
+
+    A node runs the latest version, has rolled it back after failures, or is held behind a canary
+    that has not proven it. A program ends if it is stopped or its origin revoked, and only then.
+    """
+
+    triggers = (ResidentEnded, Persist)
+    effect_triggers = (RunResident,)
+
+    def __post_init__(self) -> None:
+        self._histories: defaultdict[NodeId, dict[str, _History]] = defaultdict(dict)
+        self._stops: set[tuple[NodeId, str]] = set()
+        """The nodes at which a user has stopped a program, each with that program's name."""
+        self._forgetful: set[NodeId] = set()
+        """The nodes whose disks have been wiped or restored."""
+        self._is_lost: Callable[[Iterable[Cid]], bool] = lambda cids: False
+        """A test of whether a waiver excuses the lack of some files, which recovery sets."""
+
+    def on_effect(self, host: Host, effect: Effect) -> None:
+        assert isinstance(effect, RunResident)
+        histories = self._histories[host.id]
+        history = histories.get(effect.name)
+        if history is None or history.latest.program != effect.program:
+            history = histories[effect.name] = _History(effect)
+        self.reached["a resident program was updated"] += effect.version > history.latest.version
+        history.latest = effect
+        history.is_alive = True
+        history.starts[effect.version] += 1
+
+    def after_event(self, host: Host, step: Step) -> None:
+        for performed in host.running.requests.performed:
+            match performed.event:
+                case ResidentCommanded(request=StopResident(name=name)):
+                    self._stops.add((host.id, name))
+        histories = self._histories[host.id]
+        for history in histories.values():
+            if isinstance(step.event, ResidentEnded) and step.event.run == history.latest.run:
+                history.is_alive = False
+        for copy in host.running.residents.member.views(step.local_time) if histories else ():
+            if copy.nodes[0].state == "running" and copy.name in histories:
+                histories[copy.name].proven.add(copy.nodes[0].version)
+
+    def on_killed(self, host: Host) -> None:
+        for history in self._histories[host.id].values():
+            history.is_alive = False
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        self._histories.pop(host.id, None)
+        self._forgetful.add(host.id)
+
+    def check_recovery(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
+        self._is_lost = partial(waive_lost_files, simulator, self.reached)
+        living = {host.id: host for host in living_hosts(simulator)}
+        copies: dict[tuple[NodeId, NodeId, str], ResidentView] = {}
+        for host in living.values():
+            for copy in host.running.residents.member.views(host.local_time(simulator.now)):
+                copies[host.id, copy.origin, copy.name] = copy
+                self._check_copy(host, copy, simulator.name_of(copy.origin) in simulator.revoked)
+        for origin in living.values():
+            views = origin.running.residents.views(origin.local_time(simulator.now))
+            for order in (view for view in views if view.origin == origin.id):
+                is_held = not self._have_canaries_proven(order, living)
+                for node in (each for each in order.nodes if each.node in living):
+                    own = copies.get((node.node, origin.id, order.name))
+                    self._check_order(living[node.node], order, own, is_held and not node.is_canary)
+
+    def _check_copy(self, host: Host, copy: ResidentView, is_revoked: bool) -> None:
+        """Check that a node's processes fit its state, and that it keeps no failing version."""
+        state = copy.nodes[0].state
+        about = host.name, copy.name, state
+        history = self._histories[host.id].get(copy.name)
+        is_alive = history is not None and history.is_alive
+        if is_revoked or state.startswith("stopped"):
+            require(not is_alive, "a stopped resident program has no process", *about)
+            is_asked = any((node, copy.name) in self._stops for node in (host.id, copy.origin))
+            require(is_asked or is_revoked, "only a stop ends a resident program", *about)
+            self.reached["a resident program was stopped"] += 1
+        elif history is not None:
+            require(is_alive or state != "running", "a running program has a process", *about)
+            version = history.latest.version
+            is_failing = version not in history.proven and history.starts[version] > TRIALS_MAX
+            if is_failing and history.proven:
+                require(
+                    self._is_lost(_files_of(host, copy)), "a failing update is rolled back", *about
+                )
+
+    def _have_canaries_proven(self, order: ResidentView, living: dict[NodeId, Host]) -> bool:
+        """Return whether all canaries have proven the ordered version, and can report that."""
+        for canary in (each.node for each in order.nodes if each.is_canary):
+            history = self._histories[canary].get(order.name)
+            if canary not in living or history is None or order.version not in history.proven:
+                return False
+        return True
+
+    def _check_order(
+        self, host: Host, order: ResidentView, copy: ResidentView | None, is_held: bool
+    ) -> None:
+        """Check that a node has carried out the latest order of a program's origin."""
+        state = copy.nodes[0].state if copy else "absent"
+        about = host.name, order.name, order.version, copy and copy.nodes[0]
+        history = self._histories[host.id].get(order.name)
+        if order.is_stopped:
+            is_over = copy is None or state.startswith("stopped")
+            require(is_over, "a stop reaches every node of a resident program", *about)
+        elif state in ("stopped-locally", "absent") and (host.id, order.name) in self._stops:
+            return
+        elif history and _is_ordered(history.latest, order) and state != "stopped":
+            self.reached["a resident program ended on the ordered version"] += 1
+        elif history and copy and copy.version == order.version and self._has_rejected(host, copy):
+            self.reached["a resident program was rolled back"] += 1
+        elif is_held:
+            self.reached["an update was held behind its canary"] += 1
+        elif not (copy and self._is_lost(_files_of(host, copy))):
+            is_lost = order.spec is None and order.origin in self._forgetful
+            require(waive(self.reached, Waiver.LOST_RESIDENT, is_lost), CONVERGED, *about)
+
+    def _has_rejected(self, host: Host, copy: ResidentView) -> bool:
+        """Return whether a node has tried its latest order, and then gone back to a proven one."""
+        history = self._histories[host.id][copy.name]
+        if copy.nodes[0].state not in ("rolled-back", "backoff"):
+            return False
+        if host.id in self._forgetful:  # Its trials may have come before its backup.
+            return host.running.residents.member.copies[copy.origin, copy.name].row.is_rejected
+        return copy.version in history.starts and history.latest.version in history.proven
+
+
+def _files_of(host: Host, copy: ResidentView) -> Iterable[Cid]:
+    """Return the files of the ordered, the current and the proven version of a node's program."""
+    return host.running.residents.member.copies[copy.origin, copy.name].row.cids
+
+
+def _is_ordered(process: RunResident, order: ResidentView) -> bool:
+    """Return whether a process has the number and the files of the ordered version."""
+    has_files = order.spec is None or set(process.shard.cids) <= set(order.spec.cids)
+    return process.version == order.version and has_files

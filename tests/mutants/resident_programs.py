@@ -1,0 +1,30 @@
+"""Planted bugs in the supervision and the rollout of resident programs."""
+
+from meshd.scheduler.residents.rollout import Rollout
+from meshd.scheduler.residents.supervisor import Supervisor
+from sim.fuzz.residents import RESIDENTS_FIRST_SEED
+from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
+from sim.scenario.actions import UpdateResidentAction
+from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import SeedKind
+
+UPDATES = SeedKind(first=UNATTENDED_FIRST_SEED + RESIDENTS_FIRST_SEED, action=UpdateResidentAction)
+
+
+@mutant("a new process starts before the old one has exited", Supervisor, "_end", among=UPDATES)
+def resident_exit_not_awaited(original):
+    def end(self, process):
+        original(self, process)
+        self.process = None
+
+    return end
+
+
+@mutant("a failing update is never rolled back", Supervisor, "_should_roll_back", among=UPDATES)
+def bad_update_kept(original):
+    return lambda self: False
+
+
+@mutant("a canary's proof releases no other node", Rollout, "_has_proven", among=UPDATES)
+def canary_proof_ignored(original):
+    return lambda self, node: False
