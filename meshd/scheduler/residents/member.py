@@ -356,6 +356,8 @@ class ResidentMember:
             return []
         copy.fetch_at = None
         row = copy.row
+        if row.origin == self._context.me and copy.fetch_failures:
+            return []  # As the origin, this node repairs the files from the other nodes.
         wait_ns = self._context.pace.stretch(FETCH_NS)
         missing = self._context.holds.absent(row.cids) if row.is_active else []
         return [BlobWanted(cid, row.origin, wait_ns, owner=OwnerKind.RESIDENT) for cid in missing]

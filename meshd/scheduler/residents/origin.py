@@ -10,7 +10,17 @@ import dataclasses
 
 from msgspec.structs import replace
 
-from meshd.core import BlobWanted, Effect, Note, OwnerKind, Persist, Started
+from meshd.core import (
+    BlobDamaged,
+    BlobFailed,
+    BlobWanted,
+    Effect,
+    Event,
+    Note,
+    OwnerKind,
+    Persist,
+    Started,
+)
 from meshd.core.residents import RemoveResident, ResidentView, StartResident, StopResident
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
@@ -37,6 +47,9 @@ NODES_MAX = 1_024
 TOMBSTONES_MAX = 256
 """Number of removed programs that an origin remembers."""
 
+REPAIR_RETRY_NS = MINUTE
+"""Delay before the failed repair of a program's blob is retried."""
+
 REFUSED_RETRY_NS = 10 * MINUTE
 """Delay before an order is repeated to a node that has refused it."""
 
@@ -59,6 +72,8 @@ class ResidentOrigin:
             courier, ANSWER_BACKOFF
         )
         """The next order for each node of each program."""
+        self.repair_at: Instant | None = None
+        """The time at which missing blobs are fetched again, or None if no fetch has failed."""
 
     # --- queries ----------------------------------------------------------------------------------
 
@@ -223,7 +238,7 @@ class ResidentOrigin:
         if (state := rollout.state_of(node)) != old_state:
             names = {"program": rollout.name, "node": node, "state": state}
             effects.append(Note("resident-state", {**names, "version": report.version}))
-        return [*effects, *self.repair(rollout)]
+        return [*effects, *self._repair(rollout)]
 
     def _schedule(
         self, order: ResidentOrder, node: NodeId, report: ResidentReport, now: Instant
@@ -238,11 +253,21 @@ class ResidentOrigin:
             is_pending = is_refused or report.state == "stopping"
             self.orders.add(key, now + (REFUSED_RETRY_NS if is_pending else REFRESH_NS))
 
-    def repair(self, rollout: Rollout) -> list[Effect]:
+    def review_blobs(self, event: Event, now: Instant) -> list[Effect]:
+        """Repair the programs after damage, and again some time after a fetch has failed."""
+        if isinstance(event, BlobFailed) and self.rollouts:
+            self.repair_at = self.repair_at or now + REPAIR_RETRY_NS
+        elif isinstance(event, BlobDamaged) or (self.repair_at and self.repair_at <= now):
+            self.repair_at = None
+            return [effect for each in self.rollouts.values() for effect in self._repair(each)]
+        return []
+
+    def _repair(self, rollout: Rollout) -> list[Effect]:
         """Fetch the damaged or vanished blobs of a program from the nodes that run it."""
         missing = self._context.holds.absent(rollout.cids)
         others = (node for node in rollout.nodes if node != self._context.me) if missing else ()
-        holders = [node for node in others if rollout.state_of(node) in ("proving", "running")]
+        states = ("proving", "running", "rolled-back", "held")
+        holders = [node for node in others if rollout.state_of(node) in states]
         wait_ns = self._context.pace.stretch(FETCH_NS)
         fallbacks = tuple(holders[1:ASKED_MAX])
         return [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from meshd.core import (
-    BlobDamaged,
     Effect,
     Event,
     PayloadArrived,
@@ -57,7 +56,11 @@ class Residents:
     def next_deadline(self) -> Instant | None:
         if not (self.origin.rollouts or self.member.copies):
             return None
-        times = (self.origin.orders.next_deadline(), self.member.next_deadline())
+        times = (
+            self.origin.orders.next_deadline(),
+            self.origin.repair_at,
+            self.member.next_deadline(),
+        )
         return min((at for at in times if at is not None), default=None)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -78,10 +81,7 @@ class Residents:
         effects = self.member.handle(event, now)
         if isinstance(event, TimerFired):
             effects += self.origin.send_orders(now)
-        elif isinstance(event, BlobDamaged):
-            for rollout in self.origin.rollouts.values():
-                effects += self.origin.repair(rollout)
-        return effects
+        return [*effects, *self.origin.review_blobs(event, now)]
 
     def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
         try:

@@ -31,6 +31,8 @@ class ProgramRow(msgspec.Struct, array_like=True):
     """Whether a user has repeated the removal, so that its silent nodes are no longer listed."""
     stopped_spec: JobSpec | None = None
     """The job that a user has stopped, which is only shown."""
+    earlier: dict[int, list[Cid]] = {}
+    """The blobs of the versions to which nodes may roll back, in case their copies are damaged."""
 
 
 PROGRAM_ROW = RowKind("resident-program/", packed(ProgramRow), RowPolicy.DATA)
@@ -49,6 +51,8 @@ class NodeRow(msgspec.Struct, array_like=True):
     report: ResidentReport | None = None
     reported_at: Instant = 0
     """The time of that report on the origin's steady clock."""
+    proven: int = 0
+    """The last version that the node has reported as proven, or 0 if there is none."""
 
     @property
     def key(self) -> str:
@@ -88,7 +92,8 @@ class Rollout:
     def cids(self) -> list[Cid]:
         """The blobs that nodes may have to fetch."""
         orders = (self.row.order, self.row.previous)
-        return [cid for order in orders if order and order.spec for cid in order.spec.cids]
+        ordered = [order.spec.cids for order in orders if order and order.spec]
+        return [cid for cids in (*ordered, *self.row.earlier.values()) for cid in cids]
 
     def persist(self) -> Persist:
         return Persist(PROGRAM_ROW.prefix + self.name, msgpack.encode(self.row))
@@ -163,9 +168,15 @@ class Rollout:
         self._set_order(replace(order, stamp=max(order.stamp, self.row.order.stamp + 1)))
 
     def _set_order(self, order: ResidentOrder) -> None:
-        self.row.order = order
-        self.row.previous = None
-        self.row.canaries = ()
+        row = self.row
+        proven = {member.proven for member in self.nodes.values()}
+        earlier = {number: cids for number, cids in row.earlier.items() if number in proven}
+        if row.order.spec is not None:
+            earlier[row.order.version] = row.order.spec.cids
+        row.earlier = {} if order.goal == "remove" else earlier
+        row.order = order
+        row.previous = None
+        row.canaries = ()
 
     # --- reports ----------------------------------------------------------------------------------
 
@@ -173,6 +184,8 @@ class Rollout:
         """Record a node's report, and release the held nodes once all canaries have proven."""
         row = self.row
         member.report = report
+        if report.state in ("running", "rolled-back"):
+            member.proven = report.version
         if report.goal is not None and report.stamp > row.order.stamp:
             self._on_forgotten_order(member, report)
         if report.stamp > row.removed_at or report.state == "removed":
@@ -181,6 +194,8 @@ class Rollout:
             member.owes_removal = True
         if row.previous and all(map(self._has_proven, row.canaries)):
             row.previous = None
+        if row.earlier and all(map(self._has_proven, self.nodes)):
+            row.earlier = {}
 
     def _has_proven(self, node: NodeId) -> bool:
         return node in self.nodes and self.state_of(node) == "running"

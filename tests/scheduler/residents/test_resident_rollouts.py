@@ -9,6 +9,7 @@ from msgspec import msgpack
 from msgspec.inspect import type_info
 
 from meshd.core import (
+    BlobFailed,
     ClockStepped,
     Leaving,
     PayloadOffered,
@@ -166,6 +167,25 @@ def test_a_hang_is_rolled_back_even_if_the_watchdog_is_slower_than_the_proof() -
     fleet.wait(100)
     assert fleet.states() == "b rolled-back 1, c held 1"
     assert "no heartbeat for 15 s" in fleet.shown()["b"].error
+
+
+def test_the_origin_keeps_the_files_of_a_version_that_a_node_may_return_to() -> None:
+    fleet = running()
+    fleet.world.kill("c")
+    for text in ("second", "third", "fourth"):
+        fleet.update(text, canary="b")
+        fleet.wait(12)
+    holds = fleet.world.node("a").blobs.holds
+    assert cid_of(b"first") in holds and cid_of(b"second") not in holds
+
+
+def test_the_origin_retries_a_failed_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = running().world
+    node = world.node("a")
+    monkeypatch.setattr(node.blobs.holds, "absent", list)
+    assert not node.residents.handle(BlobFailed(cid_of(b"first"), "store-full"), world.now)
+    (wanted,) = node.residents.handle(TimerFired(), node.residents.next_deadline())
+    assert (wanted.cid, wanted.source) == (cid_of(b"first"), world.host("b").id)
 
 
 def test_another_canary_replaces_a_silent_one() -> None:
