@@ -67,6 +67,7 @@ MILD_PROBLEMS = (
     "file-refused",
     "file-unpublished",
     "files-full",
+    "resident-crash-loop",
     "standing-expired",
     "standing-full",
     "standing-reset",

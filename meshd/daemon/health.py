@@ -64,6 +64,7 @@ ADVICE = {
     "mailbox-full": "start the application that reads the port",
     "orbit-expired": _NEW_ORBITS,
     "orbit-expiring": _NEW_ORBITS,
+    "resident-crash-loop": "read `meshd resident logs NAME`, then update or stop the program",
     "row-set-aside": "check that the node's jobs and files are complete",
     "standing-expired": "check its results for gaps: only files that are still published run again",
     "standing-full": "collect the results of the job, and publish the skipped files again",

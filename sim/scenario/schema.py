@@ -7,10 +7,11 @@ from typing import Annotated, Literal, TypeAlias, get_args
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from meshd.base.mesh_tables import DEFAULT_EPOCH, LinkRate, Mebibytes, Slots, TransferMemory
 from meshd.base.mesh_tables import Cable as Cable
 from meshd.base.mesh_tables import Hardware as Hardware
-from meshd.base.mesh_tables import LinkRate, Mebibytes, Slots, TransferMemory
 from meshd.base.mesh_tables import NodePair as NodePair
+from meshd.base.mesh_tables import Subset as Subset
 from meshd.orbits.contacts.access_profile import AccessProfile
 from meshd.orbits.contacts.link_policy import Ground, Lasers
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS
@@ -203,20 +204,6 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def certificate_lifetime_ns(self) -> Duration:
         """The key `certificate_lifetime`, or 0 if certificates never end."""
         return parse_duration(self.certificate_lifetime) if self.certificate_lifetime else 0
-
-
-class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The `[subset]` table, which selects the satellites of a constellation that run a daemon.
-
-    It takes every `every`-th of the satellites that match `satellites`, up to `count_max`.
-    """
-
-    satellites: NodeSelector = "*"
-    """The names or patterns of the satellites to select from."""
-    every: Annotated[int, Meta(ge=1)] = 1
-    """The stride: 2 takes every second satellite that matches."""
-    count_max: Annotated[int, Meta(ge=1)] = 1_000_000
-    """Maximum number of satellites that are selected."""
 
 
 class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -443,7 +430,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The permanent links between `members`."""
     subset: Subset = Subset()
     """The satellites that run a daemon. By default all of them do."""
-    epoch: str = "2026-01-01T12:00:00Z"
+    epoch: str = DEFAULT_EPOCH
     """The start time in UTC."""
     link: LinkRules = LinkRules()
     """The link policy, and the loss of links."""

@@ -488,7 +488,7 @@ def _sky(scenario: Scenario, folder: Path) -> LoadedSky:
 
 def _subset(subset: Subset, names: tuple[str, ...]) -> tuple[str, ...]:
     matches = select_nodes(names, subset.satellites, "subset.satellites")
-    return matches[:: subset.every][: subset.count_max]
+    return subset.thin_out(matches)
 
 
 def _checked_policy(link: LinkRules, sky: Sky, folder: Path) -> LinkPolicy:

@@ -466,6 +466,22 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A model was cancelled, because another was served later under the same name.",
             "Serve it again with another `--name`.",
         ),
+        "resident-exists": (
+            "A resident program with this name exists, or the node runs another origin's.",
+            "Use `meshd resident update`, or choose another name.",
+        ),
+        "resident-full": (
+            "A node runs, or has started, its maximum number of resident programs.",
+            "Stop and remove one with `meshd resident stop` and `meshd resident rm`.",
+        ),
+        "unknown-resident": (
+            "The daemon has no such resident program, or another node must update it.",
+            "List the programs with `meshd resident ls`.",
+        ),
+        "foreign-operator": (
+            "A node refuses a resident program from a node of another operator.",
+            "Start the program from a node of the same operator.",
+        ),
         "standing-full": (
             "A node has its maximum number of standing jobs, or of one job's waiting files.",
             "Remove a standing job with `meshd standing rm`, or let its program keep up.",

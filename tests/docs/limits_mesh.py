@@ -20,6 +20,12 @@ PACKETS = (
         "",
         "store-full",
     ),
+    Limit(
+        "open requests of one resident program",
+        "meshd.daemon.api:PROGRAM_REQUESTS_MAX",
+        "",
+        "watchers-full",
+    ),
     Limit("`transfer_memory_mb`, in MiB", "protocols:TRANSFER_MEMORY_MB_MAX", "", "bad-config"),
     Limit(
         "packets that a node stores for forwarding, for each 64 MiB of `transfer_memory_mb`",
@@ -262,6 +268,7 @@ REQUESTS = (
         "",
         "watchers-full",
     ),
+    Limit("`--speed` of `meshd local up`", "meshd.local:LOCAL_SPEED_MAX", "", "usage"),
     Limit("daemons of `meshd local up`", "meshd.local:LOCAL_NODES_MAX", "", "usage"),
     Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
     Limit("passes of known nodes retained for `meshd links --past`", "meshd.daemon:PASSES_MAX"),

@@ -121,6 +121,36 @@ JOBS = (
     Limit("runs of a shard that meet damage at no cost", "meshd.scheduler.jobs:DAMAGES_MAX"),
     Limit("ended jobs in a daemon's usage ledger", "meshd.scheduler.jobs:LEDGER_ENTRIES_MAX"),
     Limit(
+        "resident programs that one node runs",
+        "meshd.scheduler.residents:RESIDENTS_MAX",
+        "",
+        "resident-full",
+    ),
+    Limit(
+        "running and stopped resident programs on one node",
+        "meshd.scheduler.residents:RECORDS_MAX",
+        "",
+        "resident-full",
+    ),
+    Limit(
+        "resident programs that one daemon has started",
+        "meshd.scheduler.residents:PROGRAMS_MAX",
+        "",
+        "resident-full",
+    ),
+    Limit(
+        "nodes of one resident program",
+        "meshd.scheduler.residents:NODES_MAX",
+        "",
+        "bad-job",
+    ),
+    Limit(
+        "ports of one resident program",
+        "protocols:RESIDENT_PORTS_MAX",
+        "",
+        "bad-job",
+    ),
+    Limit(
         "standing jobs that one daemon has started",
         "meshd.scheduler.standing:STANDING_JOBS_MAX",
         "",

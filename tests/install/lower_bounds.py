@@ -52,8 +52,8 @@ SMOKE_TESTS = {
     ),
     "tests/routing/test_snapshot.py::test_against_networkx": "networkx numba",
     "tests/sim/drivers/test_clocks.py": "outcome trio",
-    "tests/sim/drivers/test_standard_library.py": "sniffio time-machine",
-    "tests/sim/drivers/test_real_waits.py": "anyio trio",
+    "tests/sim/drivers/test_standard_library.py": "time-machine",
+    "tests/sim/drivers/test_real_waits.py": "sniffio",
     "tests/sim/report/test_sweep.py::test_a_dask_cluster_gives_the_same_table": "distributed",
     "tests/sim/report/test_trace_file.py::test_the_file_is_what_was_hashed": "backports-zstd",
 }

@@ -112,6 +112,7 @@ def test_link_follows_the_pass_although_the_satellite_restarts_before_it(tmp_pat
         ]
         station = Client(Path(nodes[0]["home"]))
         assert {row["name"] for row in station.get("/v1/nodes")} == {"Quito", "s-1-1"}
+        until(lambda: not station.get("/v1/scene")["states"][0].get("links"), 10)
         for command in ("kill", "start"):
             assert meshd("local", command, "s-1-1", home=tmp_path).code == 0
         until(lambda: any(peer["ready"] for peer in station.get("/v1/peers")), 90)
