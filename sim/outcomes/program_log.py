@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Hashable, Sequence
@@ -47,11 +46,10 @@ class ProgramRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ProgramLog:
-    """Collects the log records of spawned programs. Any thread may use it."""
+    """Collects the log records of spawned programs. Only one thread at a time may add one."""
 
     def __init__(self) -> None:
         self._records: list[ProgramRecord] = []
-        self._lock = threading.RLock()  # A finalizer may log in the middle of `add`.
 
     def add(
         self, at: Instant, node: str, program: str, level: str, text: str, clock: Instant
@@ -67,15 +65,13 @@ class ProgramLog:
         program = for_terminal(_shortened(program, NAME_CHARS_MAX))
         level = for_terminal(_shortened(level, NAME_CHARS_MAX))
         text = _shortened(for_terminal(text, lines=True).replace("\r\n", "\n"), TEXT_CHARS_MAX)
-        with self._lock:
-            self._records.append(ProgramRecord(at, node, program, level, text.rstrip("\n"), clock))
-            if len(self._records) > RECORDS_MAX:
-                self._records = thinned(self._records, RECORDS_MAX * 3 // 4)
+        self._records.append(ProgramRecord(at, node, program, level, text.rstrip("\n"), clock))
+        if len(self._records) > RECORDS_MAX:
+            self._records = thinned(self._records, RECORDS_MAX * 3 // 4)
 
     def records(self) -> tuple[ProgramRecord, ...]:
         """Return the records that have been kept, in the order of true time."""
-        with self._lock:
-            return tuple(sorted(self._records, key=lambda record: record.at))
+        return tuple(sorted(self._records, key=lambda record: record.at))
 
 
 def thinned(records: Sequence[ProgramRecord], count_max: int) -> list[ProgramRecord]:

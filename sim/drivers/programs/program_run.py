@@ -32,6 +32,9 @@ __tracebackhide__ = True  # pytest then shows a user's frames without these betw
 CURRENT_RUN: ContextVar[ProgramRun | None] = ContextVar("program_run", default=None)
 """The run to which the calling task or worker thread belongs."""
 
+_LOG_LOCK = threading.RLock()
+"""Serialises the records of programs' threads. A finalizer may log while its thread holds it."""
+
 _OTHER_LIBRARY = {
     "trio": ("asyncio", ("no running event loop", "no current event loop", "unrecognized yield")),
     "asyncio": ("trio", ("Task got bad yield", "must be called from async context")),
@@ -154,7 +157,8 @@ class ProgramRun(ABC):
         """Add a record to the run's log, unless the program is only being unwound after a crash."""
         if not self.has_crashed:
             at, clock = self.times()
-            self.program.log.add(at, self.program.node, self.program.title, level, text, clock)
+            with _LOG_LOCK:
+                self.program.log.add(at, self.program.node, self.program.title, level, text, clock)
 
     def log_output(self, level: str, text: str) -> None:
         """Log a text that the program itself has produced."""
