@@ -27,6 +27,8 @@ def whole_lines(rows: Iterable[dict[str, Any]], *, joins_stdout: bool) -> Iterat
         run = (row["shard"], row["copy"], row["node"])
         is_stdout = row.get("stdout_offset") is not None
         may_continue = joins_stdout if is_stdout else len(text.encode()) >= STDERR_CHARACTERS_MAX
+        if row["shard"] is None:  # A notice may stand for a gap, which no line of stderr spans.
+            yield from [held.pop((each, False)) for each, is_live in list(held) if not is_live]
         if _STDOUT_HEADING in text:
             yield from (held.pop(key) for key in ((run, False), (run, True)) if key in held)
         if start := held.pop((run, is_stdout), None):

@@ -35,7 +35,7 @@ def logs(
     """Print the stderr of a job's shards, and the end of an unfinished shard's stdout.
 
     The nodes of running and stopped shards are asked for the last 4,000 bytes of both streams. The
-    daemon keeps the last 64 KB of stderr that it has received since it started.
+    daemon keeps the first and the last 64 KB of stderr that it has received since it started.
 
     Example: meshd job logs -f 3f2a
     """

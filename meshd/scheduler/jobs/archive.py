@@ -142,7 +142,8 @@ class JobArchive:
         if name in self.stubs.by_name:  # It may have been forgotten meanwhile.
             self.stubs.pop(name)
             if view := stored_view(name, read, self._me):
-                self._store.add(name, view.row, list(view.rows))
+                job = self._store.add(name, view.row, list(view.rows))
+                job.log.lost_in = "archive"
                 self._touch_attempts(name)
             else:  # The next start sets its rows aside.
                 effects.append(Note("job-forgotten", {"job": name, "reason": "damaged"}))

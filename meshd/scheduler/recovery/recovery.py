@@ -406,6 +406,7 @@ class JobRecovery:
         """Store an attempt that does not run, in place of any ended one with its id."""
         effects = self._forget(attempt)
         job = self._store.add(attempt, replace(row, status=JobStatus.RUNNING), shards)
+        job.log.lost_in = "recovery"
         effects.append(self._store.end(job, row))
         return [*effects, *(self._store.keep_shard(job, number) for number in range(len(shards)))]
 

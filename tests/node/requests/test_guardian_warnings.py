@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from meshd.client import Job, Placement
+from meshd.daemon.handlers.jobs import LOG_LOSSES
 from meshd.node.requests.job_acceptance import durability_warnings
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from sim import Simulation
@@ -27,7 +28,9 @@ def mesh() -> Iterator[Simulation]:
         yield mesh
 
 
-def test_the_log_names_the_new_coordinator_once(mesh: Simulation, caplog) -> None:
+def test_the_log_names_the_new_coordinator_once_which_says_what_it_lacks(
+    mesh: Simulation, caplog
+) -> None:
     mesh.do("kill", nodes="a", lasting=40)
     mesh.run_for(45)
     client = mesh.client("a")
@@ -36,7 +39,10 @@ def test_the_log_names_the_new_coordinator_once(mesh: Simulation, caplog) -> Non
         caplog.clear()
         assert not list(client.logs("x", follow=follow))
         assert "note" in str(list(mesh.client(leader).logs("x")))
-        assert caplog.messages == [f"x is led by {leader}; read its log there"]
+        assert caplog.messages == [
+            f"x is led by {leader}; read its log there",
+            LOG_LOSSES["takeover"],
+        ]
         mesh.run_for(60)
 
 

@@ -80,6 +80,7 @@ def test_an_archived_job_comes_back_whole(restarts: bool) -> None:
     assert scheduler.find(job) is None
     load(world, "nightly")
     assert scheduler.catalogue.named(JobId("nightly")) == [before]
+    assert scheduler.coordinator.log(job).lost_in == "archive"
     assert len(scheduler.coordinator.names()) <= 2
 
 

@@ -148,7 +148,8 @@ def test_logs_are_bounded_and_come_only_from_the_holder() -> None:
     for number in range(40):
         harness.coordinator.on_message(node, LogOutput(J, 0, 1, f"{number}" * 2_000), T0)
     lines = harness.coordinator.log(J).since(0)
-    assert sum(len(line.text) for line in lines) <= LOG_CHARS_MAX
+    assert sum(len(line.text) for line in lines) <= 2 * LOG_CHARS_MAX
+    assert lines[0].text == "hello" and len(lines) < 41
     assert lines[-1].number == 40 and lines[-1].text.startswith("3939")
     assert harness.coordinator.log(J).since(40) == lines[-1:]
 

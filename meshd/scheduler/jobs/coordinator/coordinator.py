@@ -692,6 +692,7 @@ class JobCoordinator:
             steady = self.store.steady
             row = replace(row, ahead_ns=steady.ahead_ns - (now - steady.earliest(now)) or None)
         job = self.store.add(event.job, row, shards_of(event.rows, row, event.term))
+        job.log.lost_in = "takeover"
         self._grants.await_claims(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
         self._sink_failover.review(job, now)

@@ -122,6 +122,7 @@ class FollowerStarts:
         is_ending = not waiting.running
         effects = store.drop(waiting)
         job = store.add(waiting.name, row, shards)
+        job.log.lost_in = waiting.log.lost_in if _has_had_inputs(waiting) else None
         job.on_sized(waiting.copied_bytes)
         job.place_by(now)
         effects.append(store.keep_job(job))

@@ -155,6 +155,7 @@ class JobStore:
                 _restored(stored[number], run in producers) for number, run in enumerate(runs)
             ]
             job = self.add(name, row, shards)
+            job.log.lost_in = "restart"
             for number in job.waiting:
                 if holder := stored[number].holder:
                     job.claims.hold_back(number, AbsentHolder(holder))
