@@ -17,6 +17,8 @@ from meshd.scheduler.placement.eligibility import FailedNodes
 from meshd.scheduler.placement.succession import (
     Place,
 )
+from meshd.scheduler.services.trials import Blame, ControlTrial, UpdateTrial
+from meshd.scheduler.services.trials import TurnFailure as TurnFailure
 from protocols.appended import LastFieldOptional
 from protocols.errors import UNREADABLE, MeshError
 from protocols.jobspec import JobSpec
@@ -114,13 +116,6 @@ class WarmStandby:
     done: bool = False
 
 
-class TurnFailure(NamedTuple):
-    """The error code of a failed run, and its message with the program's last words."""
-
-    code: str
-    message: str = ""
-
-
 class ProgramUpdate(NamedTuple):
     """A request to replace the program of a service."""
 
@@ -140,16 +135,6 @@ class ProgramUpdate(NamedTuple):
             writes_answers=row.writes_answers or None,
             version=(row.version or 0) + 1,
         )
-
-
-class Trial(NamedTuple):
-    """A turn whose output is discarded. It tests a node and a program."""
-
-    node: NodeId
-    failure: TurnFailure | None = None
-    """The failure of the turn that this one is compared with, or None if it tests an update."""
-    texts: tuple[str, ...] = ()
-    """A request that has succeeded before, if the program has just refused to run without one."""
 
 
 class LoggedTurn(NamedTuple):
@@ -199,27 +184,18 @@ class Service:
     message: str = field(default="", kw_only=True)
     """The message of the failure that `code` names."""
     why: str = "begun"
-    """The reason that will be recorded in `Tenure.why` when the next tenure begins."""
+    """The `Tenure.why` of the next tenure, which is "left" unless another cause is known."""
     tenures: deque[Tenure] = field(default_factory=lambda: deque(maxlen=TENURES_MAX))
     requests: deque[tuple[str, str]] = field(default_factory=deque)
     """Queue of unanswered requests, as (id, text). It is not persisted across a restart."""
     taken: int = 0
     """Number of requests, from the front of the queue, that were passed to the current turn."""
-    suspects: dict[str, set[str]] = field(default_factory=dict)
-    """The queued requests that were in a failed turn, and so get a turn of their own.
-
-    Each has the error codes of those of its failures after which a trial turn succeeded.
-    """
-    trial: Trial | None = None
+    blame: Blame = field(default_factory=Blame)
+    """The evidence that decides which requests are rejected."""
+    trial: ControlTrial | UpdateTrial | None = None
     """The trial turn that runs as `row.job`, or that starts next if there is no such job."""
     update: ProgramUpdate | None = None
     """The update that waits for the outcome of its trial turn."""
-    proven: NodeId | None = None
-    """The node on which the program last succeeded, or None if a node has failed since."""
-    runs_without_requests: bool = False
-    """Whether the program is known to have succeeded without requests."""
-    last_applied: tuple[str, ...] = ()
-    """The text of one applied request, or nothing if there has been none."""
     ended_at: Instant = 0
     """Time at which the latest turn or trial turn ended."""
     submitted_at: Instant = 0
@@ -246,20 +222,28 @@ class Service:
 
     @property
     def is_trying_update(self) -> bool:
-        return self.trial is not None and self.trial.failure is None
+        return isinstance(self.trial, UpdateTrial)
 
-    def on_success(self, requests: int) -> None:
-        """Record that the current job has succeeded with a number of requests."""
-        self.proven = self.job_node
+    @property
+    def is_tenure_interrupted(self) -> bool:
+        """Whether an event such as a failure has ended the tenure, even if its node goes on."""
+        return self.why != "left"
+
+    @property
+    def taken_ids(self) -> list[str]:
+        """The ids of the requests that were passed to the current or the last turn."""
+        return [request for request, _ in islice(self.requests, self.taken)]
+
+    def on_success(self) -> None:
+        """Record that the current job has succeeded, which ends any backoff."""
         self.failures = 0
         self.code = ""
-        if not requests:
-            self.runs_without_requests = True
 
     def take_batch(self) -> tuple[str, ...]:
         """Choose the requests of the next turn, and return their texts. They stay in the queue."""
         first = list(islice(self.requests, TAKEN_MAX))
-        batch = list(takewhile(lambda request: request[0] not in self.suspects, first)) or first[:1]
+        suspects = self.blame.suspects
+        batch = list(takewhile(lambda request: request[0] not in suspects, first)) or first[:1]
         self.taken = len(batch)
         return tuple(text for _, text in batch)
 
@@ -268,13 +252,8 @@ class Service:
         answered = [self.requests.popleft() for _ in range(self.taken)]
         self.taken = 0
         for request, _ in answered:
-            self.suspects.pop(request, None)
+            self.blame.forget(request)
         return answered
-
-    def suspect_taken(self) -> list[set[str]]:
-        """Add the requests of the last turn to `suspects`, and return their entries."""
-        taken = islice(self.requests, self.taken)
-        return [self.suspects.setdefault(request, set()) for request, _ in taken]
 
     def defer_taken(self) -> None:
         """Move the requests of the last turn to the end of the queue."""

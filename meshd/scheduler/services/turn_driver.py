@@ -7,10 +7,7 @@ from the previous one, whichever node fails.
 The turns stay on one satellite while it is over the region, and then move to the satellite that
 will stay longest. Before the handover, the successor runs a copy of a turn as a `WarmStandby`.
 
-When a turn with requests fails, a `Trial` on the same node is the control experiment. If that fails
-too, the node or the program is at fault, and the requests wait. If it succeeds, a batch is retried
-one by one, and a lone request is rejected. Bisection would need fewer turns, but five timeouts
-instead of two to isolate a request that hangs.
+After a failed turn, the rules in `trials` decide whether a request or the node is at fault.
 """
 
 from __future__ import annotations
@@ -51,12 +48,11 @@ from meshd.scheduler.services.service import (
     Service,
     ServiceRow,
     Tenure,
-    Trial,
-    TurnFailure,
     WarmStandby,
     argument_fault,
     with_requests,
 )
+from meshd.scheduler.services.trials import ControlTrial, TurnFailure, UpdateTrial
 from meshd.scheduler.services.turn_hosts import TurnHosts, turn_end
 from protocols.bounds import DEADLINE_S_MAX, TEXT_MAX
 from protocols.errors import MeshError
@@ -71,9 +67,6 @@ FAILURE_BACKOFF = Backoff(SECOND, MINUTE)
 
 DEADLINE_MARGIN_S = 30.0
 """Least time by which a turn's job outlasts its run, since a missed deadline blames no request."""
-
-_DELIBERATE = ("command-failed", "wasm-failed", "bad-answers", "answers-unsupported")
-"""The error codes of a program that has ended by itself. Others may be due to a node's overload."""
 
 Driven = TypeVar("Driven", bound=Service)
 
@@ -181,7 +174,7 @@ class TurnDriver(ABC, Generic[Driven]):
             return effects
         if node != service.row.node:
             effects += self._drop_standby(service)
-            if service.why == "left":
+            if not service.is_tenure_interrupted:
                 service.why = self._hosts.why_left(service, now)
         service.row = replace(service.row, node=node)
         spec = with_requests(service.row, service.take_batch())
@@ -215,11 +208,10 @@ class TurnDriver(ABC, Generic[Driven]):
             service.row = replace(service.row, writes_answers=bool(service.row.writes_answers))
         if failure is not None:
             return self._on_program_failed(service, failure, now)
-        was_proven = service.proven == node
-        service.on_success(count)
-        if service.trial is not None:
-            return self._blame_requests(service, service.trial, was_proven, now)
-        return self._complete(service, job, answers, now)
+        service.on_success()
+        if isinstance(service.trial, ControlTrial):
+            return self._blame_requests(service, service.trial, now)
+        return self._complete(service, job, count, answers, now)
 
     def _check_answers(
         self, service: Driven, answers: tuple[bytes, ...] | None, count: int
@@ -235,9 +227,14 @@ class TurnDriver(ABC, Generic[Driven]):
         return TurnFailure("answers-unsupported", fault) if fault else None
 
     def _complete(
-        self, service: Driven, job: JobId, answers: tuple[bytes, ...] | None, now: Instant
+        self,
+        service: Driven,
+        job: JobId,
+        count: int,
+        answers: tuple[bytes, ...] | None,
+        now: Instant,
     ) -> list[Effect]:
-        """Adopt the state of a turn that has succeeded."""
+        """Adopt the state of a turn that has succeeded with `count` requests."""
         row = service.row
         self._release(job)
         state = self._scheduler.sink.result(job, 0)
@@ -245,8 +242,7 @@ class TurnDriver(ABC, Generic[Driven]):
             row, turn=row.turn + 1, state=state, maker=job, job=None, stored_at=now
         )
         taken = service.take_answered()  # A restart has lost the callers of a resumed turn.
-        if taken:
-            service.last_applied = (taken[0][1],)
+        service.blame.on_turn_succeeded(row.node, count, [text for _, text in taken])
         service.due_at = now if service.requests else max(now, service.begun_at + row.every_ns)
         if service.tenures:
             service.tenures[-1].finish = now
@@ -258,7 +254,8 @@ class TurnDriver(ABC, Generic[Driven]):
         service.begun_at = now
         node = service.row.node
         assert node is not None
-        if service.tenures and service.tenures[-1].node == node and service.why == "left":
+        is_same_node = service.tenures and service.tenures[-1].node == node
+        if is_same_node and not service.is_tenure_interrupted:
             return
         gap_ns = max(0, now - service.due_at)
         service.tenures.append(Tenure(node, now, gap_ns, why=service.why))
@@ -287,8 +284,11 @@ class TurnDriver(ABC, Generic[Driven]):
         self, service: Driven, failure: TurnFailure, now: Instant
     ) -> list[Effect]:
         """Plan a trial turn if requests may have caused a failure, or else blame the node."""
-        if (trial := _trial_after(service, failure)) is not None:
-            service.suspect_taken()
+        if isinstance(service.trial, ControlTrial):
+            trial = service.blame.second_control(service.trial, failure)
+        else:
+            trial = service.blame.on_turn_failed(service.row.node, failure, service.taken_ids)
+        if trial is not None:
             effects = self._drop_current(service)
             service.trial = trial
             return effects
@@ -297,22 +297,12 @@ class TurnDriver(ABC, Generic[Driven]):
         service.message = failure.message
         return self._fail(service, failure.code, now)
 
-    def _blame_requests(
-        self, service: Driven, trial: Trial, was_proven: bool, now: Instant
-    ) -> list[Effect]:
-        """Reject the lone request of a failed turn whose trial turn has succeeded, or retry it.
-
-        The node may have recovered just in between. A request is therefore rejected only if the
-        program had also succeeded there before or, after a limit or a crash, at the second time.
-        """
+    def _blame_requests(self, service: Driven, trial: ControlTrial, now: Instant) -> list[Effect]:
+        """Reject or retry the requests of a failed turn whose control trial has succeeded."""
         failure = trial.failure
-        assert failure is not None
         effects = self._drop_current(service)
-        earlier = service.suspect_taken()
-        is_certain = was_proven if failure.code in _DELIBERATE else failure.code in earlier[0]
-        for codes in earlier:
-            codes.add(failure.code)
-        if service.taken > 1 or not is_certain:
+        is_rejected = service.blame.on_control_succeeded(trial, service.taken_ids)
+        if not is_rejected:
             return effects
         (request,) = service.take_answered()
         row = service.row
@@ -331,7 +321,7 @@ class TurnDriver(ABC, Generic[Driven]):
             service.excluded.add(row.node, self._excluded_until(row.node, now))
         service.code = code
         service.why = code
-        service.proven = None
+        service.blame.on_node_failed()
         if service.failures:  # Retry a first failure at once: it may be the node's fault.
             pause_ns = FAILURE_BACKOFF.delay_ns(service.failures)
             service.due_at = max(service.due_at, now + pause_ns)
@@ -366,7 +356,7 @@ class TurnDriver(ABC, Generic[Driven]):
 
     def _start_trial(self, service: Driven, now: Instant) -> list[Effect]:
         """Start the trial turn that a failure or an update needs, or else return no effects."""
-        if (trial := service.trial) is not None:
+        if isinstance(trial := service.trial, ControlTrial):
             return self._start(service, trial.node, with_requests(service.row, trial.texts), now)
         if service.update is None:
             return []
@@ -376,7 +366,7 @@ class TurnDriver(ABC, Generic[Driven]):
             node == service.row.node or self._hosts.is_free(updated, node, now)
         ):
             return []  # Turns go on meanwhile.
-        service.trial = Trial(node)
+        service.trial = UpdateTrial(node)
         return self._start(service, node, with_requests(updated.row, ()), now)
 
     def _expire_update(self, service: Driven, now: Instant) -> list[Effect]:
@@ -394,8 +384,8 @@ class TurnDriver(ABC, Generic[Driven]):
             service.row = update.applied_to(service.row)
             pause_ns = 0 if service.failures else service.row.every_ns
             service.due_at = min(service.due_at, now + pause_ns)
-            service.on_success(0)
-            service.suspects.clear()
+            service.on_success()
+            service.blame.on_updated(service.job_node)
         effects = self._drop_current(service) if service.is_trying_update else []
         if failure is None:
             effects += self._drop_standby(service)
@@ -483,7 +473,7 @@ class TurnDriver(ABC, Generic[Driven]):
             return []
         service.is_queued = False
         service.moves += 1
-        if service.trial and service.trial.failure:  # Its requests must fail again, so they wait.
+        if isinstance(service.trial, ControlTrial):  # Its requests must fail again, so they wait.
             service.defer_taken()
         return self._drop_current(service)
 
@@ -564,17 +554,6 @@ class TurnDriver(ABC, Generic[Driven]):
             return []
         self._release(job)
         return [JobCancelled(job), JobForgotten(job)]
-
-
-def _trial_after(service: Service, failure: TurnFailure) -> Trial | None:
-    """Return the trial turn that could show that requests have caused a failure, or None."""
-    trial = service.trial
-    if trial is None:
-        return Trial(service.row.node, failure) if service.taken and service.row.node else None
-    may_need_request = failure.code in _DELIBERATE and not service.runs_without_requests
-    if may_need_request and service.last_applied and not trial.texts:
-        return trial._replace(texts=service.last_applied)
-    return None
 
 
 def _request_count(service: Service, view: JobView) -> int:

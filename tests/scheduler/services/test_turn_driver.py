@@ -140,7 +140,7 @@ def test_rejections_cause_no_backoff_no_exclusion_and_no_turn(bank, retries):
         "command-failed",
     ]
     assert service.outcomes["0"].message == "overdrawn" and service.log[1].stderr == "no!"
-    assert not (service.excluded or service.failures or service.suspects)
+    assert not (service.excluded or service.failures or service.blame.suspects)
     assert (len(service.tenures), service.row.turn) == (1, 2)
 
 
