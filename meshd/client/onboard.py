@@ -34,7 +34,7 @@ class OnboardCalls:
         """Return where this node is now, as predicted from its orbit and its own clock.
 
         Returns:
-            A `SitePosition` record, with "latitude_deg", "longitude_deg" and "altitude_km" on the
+            A `NodePosition` record, with "latitude_deg", "longitude_deg" and "altitude_km" on the
                 WGS-84 ellipsoid, the name of the "site", and the time in "at".
 
         Raises:

@@ -85,7 +85,7 @@ class ResidentLoadChanged:
     """A report of how much computing all resident programs on this node are doing."""
 
     slots: float
-    """Their recent CPU time per unit of time."""
+    """The programs' recent CPU time per unit of time."""
 
 
 class StartResident(msgspec.Struct, frozen=True, tag="StartResident"):
@@ -155,7 +155,7 @@ class ResidentView:
     version: int
     """The latest version that was ordered."""
     spec: JobSpec | None
-    """That version's job, or None if this node knows the version only from reports."""
+    """The job of that version, or None if this node knows the version only from reports."""
     on: tuple[str, ...]
     is_stopped: bool
     nodes: tuple[ResidentNodeView, ...]

@@ -55,6 +55,7 @@ def site_settings(
         MeshError: If the orbits, the stations or the link policy cannot be used.
     """
     from meshd.daemon.planner import plan_source_of  # It is too slow for the other commands.
+    from meshd.orbits.contacts.plan_builder import check_plannable
 
     if fleet.constellation and fleet.catalog:
         raise InputError("bad-scenario", "give either a constellation or a catalog, not both")
@@ -64,9 +65,11 @@ def site_settings(
     assert source is not None
     sky = source.sky
     policy = source.policy
-    if policy.isl == "lattice":
+    try:
+        check_plannable(policy)
+    except InputError:
         message = "a local mesh cannot run a lattice; choose another isl in [link]"
-        raise InputError("bad-scenario", message)
+        raise InputError("bad-scenario", message) from None
     patterns = fleet.subset.satellites
     matches = matching_nodes(
         sky.names[: sky.n_satellites], [patterns] if isinstance(patterns, str) else patterns

@@ -16,11 +16,11 @@ from meshd.daemon.api.schema import (
     ContactsRequest,
     JsonObject,
     NearestSatellite,
+    NodePosition,
     PredictedContacts,
     RegionAnswer,
     RouteEnds,
     SatellitePass,
-    SitePosition,
     TableAnswer,
     TableEntry,
 )
@@ -49,7 +49,7 @@ class RoutesApi:
         self._source = context.plan_source
         self.predictions = predictions_of(context)
 
-    async def position(self) -> SitePosition:
+    async def position(self) -> NodePosition:
         """Predict where this node is at the time that its own clock shows.
 
         Raises:
@@ -67,7 +67,7 @@ class RoutesApi:
             message = f"the orbit of {self._site} gives no position at {format_time(now)}"
             raise NotFound("no-site", f"{message}; check the clock, or load newer elements")
         fixed = to_fixed(inertial[None], instants)[0, 0]
-        return SitePosition(self._site, format_time(now), *geodetic(fixed))
+        return NodePosition(self._site, format_time(now), *geodetic(fixed))
 
     async def contacts(self, request: ContactsRequest) -> PredictedContacts:
         """List the predicted contacts of a node (by default this one) that overlap a time span."""

@@ -25,7 +25,7 @@ _REPORT_S = 0.5
 """Minimum interval between two reports of new text."""
 
 
-class ResidentLog:
+class LogBatcher:
     """The pipe that is one run's stdout and stderr. `report` receives the new text in batches."""
 
     def __init__(self, report: Callable[[str], None]) -> None:

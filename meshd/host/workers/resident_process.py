@@ -22,7 +22,7 @@ from meshd.host.workers.prepared_commands import prepared_command
 from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.resident_folders import mark_of, sole_use
-from meshd.host.workers.resident_log import ResidentLog
+from meshd.host.workers.resident_log import LogBatcher
 from meshd.host.workers.run_blobs import RunBlobs
 from meshd.host.workers.scratch import scratch_folder
 from protocols.errors import MeshError
@@ -67,7 +67,7 @@ class ResidentProcess:
             channel: The program's end of the socket through which it reaches its daemon.
         """
         try:
-            log = ResidentLog(self._post_log)
+            log = LogBatcher(self._post_log)
         except OSError as error:
             return cannot_run(error)
         with closing(log):
@@ -89,7 +89,7 @@ class ResidentProcess:
                 )
         return max(0.0, self._cpu_s - before)
 
-    async def _run_logged(self, log: ResidentLog, channel: int) -> str:
+    async def _run_logged(self, log: LogBatcher, channel: int) -> str:
         message = ""
         try:
             async with AsyncExitStack() as held:
@@ -109,7 +109,7 @@ class ResidentProcess:
         return message
 
     async def _start(
-        self, held: AsyncExitStack, files: ResidentFiles, log: ResidentLog
+        self, held: AsyncExitStack, files: ResidentFiles, log: LogBatcher
     ) -> WorkerProcess:
         """Prepare the program and send it to a new worker. `held` ends and releases everything."""
         host = self._host
@@ -138,7 +138,7 @@ class ResidentProcess:
         await worker.send(task, command.exposed, command.image)
         return worker
 
-    async def _await_end(self, worker: WorkerProcess, log: ResidentLog) -> str:
+    async def _await_end(self, worker: WorkerProcess, log: LogBatcher) -> str:
         while (reply := await worker.receive()).code in (STARTED, LISTENING):
             if reply.code == STARTED:
                 self._host.post(ResidentStarted(self._order.run))

@@ -10,7 +10,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from copy import copy
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import trio
@@ -54,6 +55,9 @@ from sim.scenario.actions import (
 from sim.scenario.node_selection import as_names
 from sim.scenario.topology import Topology
 from sim.world import World
+
+if TYPE_CHECKING:
+    from sim.drivers.programs.resident_processes import ResidentProcesses
 
 SOURCE_DOWN = "source-down"
 """The error code of a stream or request whose own node was down or has crashed."""
@@ -116,11 +120,20 @@ class ApplicationUsers:
             on_tunnel=self._receive,
             on_piped_shard=lambda host, run: self._executor_of(run).work(host, run),
             on_worker_stream=lambda stream, run: self._executor_of(run).accept(stream, run),
+            on_resident=lambda host, incarnation, effect: self._residents.perform(
+                host, incarnation, effect
+            ),
         )
         source = None
         if topology.sky is not None and topology.policy is not None:
             source = PlanSource(topology.sky, topology.policy)
         self.applications = WorldApplications(world, programs, source)
+
+    @cached_property
+    def _residents(self) -> ResidentProcesses:
+        from sim.drivers.programs.resident_processes import ResidentProcesses
+
+        return ResidentProcesses(self.applications)
 
     def added_to(self, outcome: Outcome) -> Outcome:
         """Return a run's outcome with the streams and with the requests that are due by now."""

@@ -11,7 +11,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -47,7 +47,6 @@ from sim.world import World
 if TYPE_CHECKING:
     from meshd.daemon.access.programs import ProgramIdentity
     from sim.drivers.programs.host_api import HostApi
-    from sim.drivers.programs.resident_processes import ResidentProcesses
     from sim.engine.modelled_residents import ResidentEffect
 
 
@@ -60,6 +59,8 @@ class Programs(NamedTuple):
     """The program of every piped shard, which is given the id of its run."""
     on_worker_stream: Callable[[MeshStream, str], Awaitable[None]]
     """The handler of the stream that a piped shard opens to its caller."""
+    on_resident: Callable[[Host, int, ResidentEffect], None]
+    """Starts or ends a user's resident program, for the incarnation of its host that has asked."""
 
 
 class WorldApplications:
@@ -107,13 +108,7 @@ class WorldApplications:
 
     def on_resident(self, host: Host, effect: ResidentEffect) -> None:
         if self._attended:  # Only a client can have started a program that is not modelled.
-            self.world.call_after(0, self._residents.perform, host, host.incarnation, effect)
-
-    @cached_property
-    def _residents(self) -> ResidentProcesses:
-        from sim.drivers.programs.resident_processes import ResidentProcesses
-
-        return ResidentProcesses(self)
+            self.world.call_after(0, self.programs.on_resident, host, host.incarnation, effect)
 
     def _check_interrupt(self) -> None:
         self.loop.check_interrupt()  # A stepped run replaces this callback later.

@@ -23,6 +23,11 @@ import outcome
 import sniffio
 import trio
 
+from meshd.host.adapters.private_parts import (
+    exit_callback_of,
+    has_unseen_error,
+    is_subprocess_awaited,
+)
 from sim.drivers.programs.interrupts import CANCELLATIONS_MAX, warn_of_stuck_program
 from sim.drivers.programs.user_lines import awaiting_frames
 
@@ -101,12 +106,12 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
     def poll(self) -> bool:
         """Notice ready descriptors and ended subprocesses; return whether one is still awaited."""
         for transport in tuple(self._processes):
-            if (code := transport._proc.poll()) is not None:
+            if (code := transport.get_extra_info("subprocess").poll()) is not None:
                 self._processes.remove(transport)
-                self.call_soon(transport._process_exited, code)
+                self.call_soon(exit_callback_of(transport), code)
         if self._selector.select():
             self._waiting.cancel()
-        return any(map(_is_awaited, self._processes))
+        return any(map(is_subprocess_awaited, self._processes))
 
     def frames(self) -> Iterator[FrameType]:
         """Yield the frames of the waiting tasks, beginning with those that await a subprocess."""
@@ -117,7 +122,7 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
 
     def unseen_errors(self) -> list[BaseException]:
         """Return the exceptions of the tasks that the program keeps, but has never awaited."""
-        failed = [task for task in self._tasks.values() if task._log_traceback]
+        failed = [task for task in self._tasks.values() if has_unseen_error(task)]
         return [error for task in failed if (error := task.exception())]
 
     async def _run_until(self, condition: Callable[[], bool]) -> None:
@@ -255,18 +260,6 @@ class _InstantSelector(selectors.PollSelector):
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         return super().select(0) if self.get_map() else []
-
-
-def _is_awaited(transport: Any) -> bool:
-    """Return whether a task waits for a subprocess's end, its output, or room in its input."""
-    protocol: Any = transport.get_protocol()
-    if not hasattr(protocol, "_drain_waiters"):  # A protocol of the user's own does not tell.
-        return True
-    readers = [each._waiter for each in (protocol.stdout, protocol.stderr) if each]
-    waiters = [*readers, *protocol._drain_waiters, *(transport._exit_waiters or ())]
-    for member in vars(protocol).values():  # anyio waits for the end with an event of its own.
-        waiters += member._waiters if isinstance(member, asyncio.Event) else ()
-    return any(waiter and not waiter.done() for waiter in waiters)
 
 
 def _is_in_transport(frame: FrameType) -> bool:

@@ -15,6 +15,7 @@ from typing import Any
 import outcome
 import trio
 
+from meshd.host.adapters.private_parts import entry_queue_of
 from protocols.types import SECOND, Instant
 from sim.drivers.clocks import SimClock
 from sim.drivers.programs.real_waits import RealWait, RealWaits
@@ -58,7 +59,7 @@ class GuestLoop(SimClock):
         )
         self.thread = self.real_waits.active_thread = threading.current_thread()
         self.token = trio.lowlevel.current_trio_token()
-        self._calls_from_threads = self.token._reentry_queue  # type: ignore[attr-defined]
+        self._calls_from_threads = entry_queue_of(self.token)
         self.run_until_idle()
 
     @property

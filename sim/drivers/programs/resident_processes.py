@@ -36,7 +36,7 @@ from sim.drivers.programs.process_state import FreshProcess, close_log_files
 from sim.drivers.programs.program_run import NodeProgram
 from sim.drivers.programs.real_shards import normalised
 from sim.drivers.programs.replacements import Replacements
-from sim.drivers.programs.resident_run import ProgramOutput, ResidentRun, resident_run
+from sim.drivers.programs.resident_run import ResidentOutput, ResidentRun, resident_run
 from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.programs.wait_hooks import WAIT_HOOKS
 from sim.engine.host import Host
@@ -115,7 +115,7 @@ class _Process:
             NODE_VARIABLE: self._host.name,
             FOLDER_VARIABLE: str(self._folder),
         }
-        self._run.process = process = FreshProcess(self._files.work, variables, ProgramOutput)
+        self._run.process = process = FreshProcess(self._files.work, variables, ResidentOutput)
         self.cleanup.callback(process.close)
         self._post(ResidentStarted(self._order.run))
         self._shared.spawned.start(self._run, self._on_ended)

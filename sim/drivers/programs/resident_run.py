@@ -136,7 +136,7 @@ def resident_run(caller: FrameType) -> ResidentRun | None:
     return run if isinstance(run, ResidentRun) else None
 
 
-class ProgramOutput:
+class ResidentOutput:
     """Standard output or error, which leads to the log of the resident program that writes."""
 
     def __init__(self, stream: TextIO) -> None:

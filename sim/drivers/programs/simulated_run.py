@@ -25,6 +25,7 @@ import trio
 from meshd.client.aio import async_mesh_on
 from meshd.client.machine import ClientMachine
 from meshd.client.mesh import mesh_on
+from meshd.host.adapters.private_parts import size_of
 from protocols.types import Instant
 from sim.drivers.programs import real_waits
 from sim.drivers.programs.asyncio_loop import ProgramLoop
@@ -228,9 +229,7 @@ class SimulatedRun(ProgramRun):
             return await self.in_thread(partial(Context().run, future.result), None)
         limiter = self.limiter
         if isinstance(executor, ThreadPoolExecutor):
-            limiter = self._executors.setdefault(
-                executor, trio.CapacityLimiter(executor._max_workers)
-            )
+            limiter = self._executors.setdefault(executor, trio.CapacityLimiter(size_of(executor)))
         send, receive = trio.open_memory_channel[Any](1)
         async with limiter:
             worker = self.new_worker(send.send_nowait)

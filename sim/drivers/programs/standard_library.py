@@ -16,7 +16,6 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from types import FrameType, SimpleNamespace
@@ -24,6 +23,7 @@ from typing import Any
 
 import time_machine
 
+from meshd.host.adapters.private_parts import waiting_on
 from protocols.types import SECOND
 from sim.drivers.programs import real_waits
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram, ProgramRun, Wakeup
@@ -154,7 +154,7 @@ def _wait_for_notification(
     """Replace `Condition.wait`, on which events, queues, semaphores and futures are built."""
     is_simulated = isinstance(run, SimulatedRun)
     may_be_real = isinstance(run, SimulatedRun) and run.has_own_threads
-    if may_be_real or not run.can_block() or not condition._is_owned():
+    if may_be_real or not run.can_block():
         if isinstance(run, SimulatedRun) and timeout is None and not may_be_real:
             if not real(condition, real_waits.IDLE_WAIT_MAX_S):
                 raise run.refuse(ENDLESS_BLOCK)
@@ -164,15 +164,9 @@ def _wait_for_notification(
             _timed_out_s.set(_timed_out_s.get() + timeout + 1e-6)  # Rounding must leave no rest.
             run.warn("this timeout has passed in real time, and has taken no simulated time")
         return is_notified
-    condition._waiters.append(wakeup := Wakeup())
-    saved = condition._release_save()
-    try:
+    with waiting_on(condition, wakeup := Wakeup()):
         run.block(wakeup, timeout)
-        return wakeup.is_released
-    finally:
-        condition._acquire_restore(saved)
-        with suppress(ValueError):  # `notify` has removed it.
-            condition._waiters.remove(wakeup)
+    return wakeup.is_released
 
 
 # --- randomness, logs and signals ---------------------------------------------------------------

@@ -93,6 +93,7 @@ from meshd.daemon.api.schema.links import (
 from meshd.daemon.api.schema.routes import (
     ContactsRequest,
     NearestSatellite,
+    NodePosition,
     PredictedContact,
     PredictedContacts,
     RecordsAnswer,
@@ -100,7 +101,6 @@ from meshd.daemon.api.schema.routes import (
     RegionAnswer,
     RouteEnds,
     SatellitePass,
-    SitePosition,
     TableAnswer,
     TableEntry,
 )

@@ -65,7 +65,7 @@ class PredictedContacts(msgspec.Struct):
     """The contacts that overlap the window."""
 
 
-class SitePosition(msgspec.Struct):
+class NodePosition(msgspec.Struct):
     """The predicted position of a satellite or ground station, on the WGS-84 ellipsoid."""
 
     site: str
