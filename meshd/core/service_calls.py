@@ -59,7 +59,7 @@ class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
     logs: tuple[ReportedTurn, ...] = ()
     """The recent turns, oldest first, for "logs"."""
     spec: bytes = b""
-    """The `protocols.jobspec.JobSpec` of a turn, encoded as msgpack, for "program"."""
+    """The encoded `JobSpec` of a turn for "program", or the one that an "update" has replaced."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -85,12 +85,12 @@ def test_no_altered_update_ends_a_node(world, has_guardians):
 
 @pytest.mark.parametrize("verb", ["show", "ask", "logs", "state"])
 def test_no_altered_reply_ends_a_caller(world, verb):
-    status = world.node("a").service_calls.status(groups(world)["a"], world.now)
+    status = world.node("a").service_calls.server.status(groups(world)["a"], world.now)
     placeholder = 123_456_789
     reply = ServiceReply(placeholder, services=(status,), turn=1, state=status.state, head=b"x")
     turn = ReportedTurn(1, 1, status.host, "", 1, is_trial=False, stderr="x")
     reply = replace(reply, is_extended=True, logs=(turn,))
-    calls = world.node("d").service_calls
+    calls = world.node("d").service_calls.caller
     outcomes = set()
     for name in "abc":
         world.node(name).service_calls._on_call = lambda *_: []

@@ -30,8 +30,8 @@ from meshd.node.requests.service_search import (
 from meshd.node.requests.services import unknown_service
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
-from meshd.scheduler.services.calls import check_program_size, with_limitation
 from meshd.scheduler.services.replies import describe_end
+from meshd.scheduler.services.server import check_program_size, with_limitation
 from meshd.scheduler.services.service import Service
 from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX, TEXT_MAX
 from protocols.errors import InputError, MeshError
@@ -56,7 +56,7 @@ _FORCE = "; if they are lost for good, --force deletes what is left of the servi
 
 def call_service(context: RequestContext, request: CallService) -> Procedure[ServiceReported]:
     """Find a service, check that it is the caller's, and make the call."""
-    own = context.node.service_calls.unguarded(request.address)
+    own = context.node.service_calls.server.unguarded(request.address)
     if is_local := not services.may_have_guardians(context, request.address):
         services.find_service(context, request.address)
     if own and not own.row.stopped and request.verb == "ask":  # The limits of calls do not apply.
@@ -208,7 +208,7 @@ def _ask(
     """Have a turn process a request, and return its answer or say why there is none."""
     call = ServiceCall(0, "ask", exchange.status.group, request.id, request.text)
     call = replace(call, is_anonymous=request.is_anonymous, wants_state=request.wants_state)
-    if own := context.node.service_calls.unguarded(call.service):
+    if own := context.node.service_calls.server.unguarded(call.service):
         yield from _await_turn(context, own, request)
         reply = yield from exchange.read(call)
         if reply is None or not reply.is_final:
@@ -265,13 +265,13 @@ def _update(
     yield BlobsHeld(OwnerKind.DOWNLOAD, key, tuple(spec.cids))
     reply = yield from exchange.commit(call)
     yield BlobsHeld(OwnerKind.DOWNLOAD, key, ())
-    return _warned(_report(context, exchange, reply), *warnings)
+    return _warned(replace(_report(context, exchange, reply), spec=present.spec), *warnings)
 
 
 def _stop(
     context: RequestContext, exchange: ServiceExchange, request: CallService
 ) -> Procedure[ServiceReported]:
-    if own := context.node.service_calls.unguarded(exchange.status.group):
+    if own := context.node.service_calls.server.unguarded(exchange.status.group):
         yield from services.stop(context, StopService(own.name))
         return (yield from _show(context, exchange, request))
     reply = yield from exchange.commit(ServiceCall(0, "stop", exchange.status.group))
@@ -322,7 +322,7 @@ def _warned(report: ServiceReported, *warnings: str) -> ServiceReported:
 
 def _discard(context: RequestContext, search: ServiceSearch) -> Procedure[ServiceReported]:
     """Have the nodes that have answered a search forget its service, and report which did."""
-    calls = context.node.service_calls
+    calls = context.node.service_calls.caller
     status = search.found()[0][1]
     nodes = search.reporters(status) or [context.me]
     call = ServiceCall(calls.next_number(context.clock.now()), "discard", status.group)

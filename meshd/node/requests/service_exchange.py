@@ -42,7 +42,7 @@ class ServiceExchange:
 
     def __init__(self, context: RequestContext, search: ServiceSearch, timeout: Countdown) -> None:
         self._context = context
-        self._calls = context.node.service_calls
+        self._calls = context.node.service_calls.caller
         self.search = search
         self.timeout = timeout
         self._call = ServiceCall(0, "find", search.service)

@@ -54,7 +54,7 @@ class ServiceSearch:
 
     def __init__(self, context: RequestContext, service: str, sites: Iterable[int] = ()) -> None:
         self._context = context
-        self._calls = context.node.service_calls
+        self._calls = context.node.service_calls.caller
         self._directory = context.node.router.directory
         self.service = JobId(service)
         """The name that is sought, or an identity."""

@@ -148,7 +148,9 @@ def may_have_guardians(context: RequestContext, name: str) -> bool:
     """Return whether a name or address may mean a service that only a search can identify."""
     if "@" in name or ":" in name or _may_be_guarded(context, name):
         return True
-    return context.node.service_calls.unguarded(name) is None and bool(homes_of(context, name))
+    return context.node.service_calls.server.unguarded(name) is None and bool(
+        homes_of(context, name)
+    )
 
 
 def homes_of(context: RequestContext, name: str) -> list[NodeId]:
@@ -158,7 +160,7 @@ def homes_of(context: RequestContext, name: str) -> list[NodeId]:
 
 def _may_be_guarded(context: RequestContext, name: str) -> bool:
     node = context.node
-    is_seen = any(status.name == name for status in node.service_calls.seen.values())
+    is_seen = any(status.name == name for status in node.service_calls.caller.seen.values())
     return bool(is_seen or node.guarded.named(name) or advertisers_of(context, name))
 
 
@@ -223,7 +225,7 @@ def _await_guardians(
         )
     search = ServiceSearch(context, group.id)
     yield from search.survey()
-    own = context.node.service_calls.status(group, context.clock.now())
+    own = context.node.service_calls.server.status(group, context.clock.now())
     status = next((status for _, status in search.found()), own)
     address = address_of(context, status)
     return ServiceReported(status, address, status.turn, status.state, warnings=tuple(warnings))

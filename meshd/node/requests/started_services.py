@@ -20,7 +20,7 @@ def list_started(
     context: RequestContext, request: ListStartedServices
 ) -> Procedure[StartedServices]:
     """Ask the nodes for one round only, because a revocation waits for the result."""
-    calls = context.node.service_calls
+    calls = context.node.service_calls.caller
     directory = context.node.router.directory
     origin = request.origin
     advertisers = [

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec import msgpack
 from msgspec.structs import replace
 
@@ -11,9 +13,9 @@ from meshd.core.requests import RequestCaller
 from meshd.core.service_calls import CallService
 from meshd.node.requests.service_search import ServiceSearch
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.services.calls import ServiceCalls
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import GuardedServices
+from meshd.scheduler.services.server import CallServer
 from meshd.scheduler.services.service import LocalOutcome
 from protocols.cid import cid_of
 from protocols.features import may_know_service
@@ -132,6 +134,8 @@ async def stop_that_may_miss_a_later_service(mesh):
 async def forced_stop_of_guardians_that_hear_a_leader(mesh):
     done(await start(mesh))
     mesh.patch(GuardedServices, "led", lambda *_: None)
+    # The route has no key for the time to wait, whose default is 30 s.
+    mesh.patch("meshd.daemon.handlers.services.CallService", partial(CallService, wait_s=1))
     body = CallService("x", "stop", wait_s=1, force=True)
     return await mesh.ask("b", body, "/services/x/stop", {"force": True})
 
@@ -171,7 +175,7 @@ async def request_that_no_turn_takes_without_guardians(mesh):
 async def answer_that_the_disk_does_not_return(mesh):
     service = await start_without_guardians(mesh)
     service.outcomes["1"] = LocalOutcome(1, None, None, "", "")
-    mesh.patch(ServiceCalls, "_reply", lambda *_: [])
+    mesh.patch(CallServer, "_reply", lambda *_: [])
     return await call(mesh, "ask", is_anonymous=True)
 
 

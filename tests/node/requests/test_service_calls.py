@@ -18,7 +18,7 @@ from meshd.core import (
 from meshd.core.operator_requests import StartService
 from meshd.core.service_calls import CallService
 from meshd.core.trust.trust import Trust
-from meshd.scheduler.services import blob_leases, calls, replies
+from meshd.scheduler.services import blob_leases, caller, replies
 from meshd.scheduler.services.service import LocalOutcome, LoggedTurn
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.codecs import SERVICE_CALLS
@@ -147,7 +147,7 @@ def test_a_replaced_origin_learns_of_a_stop_without_being_asked(world):
     assert request(world, "b", CallService("x", "stop")).status.is_stopped
     world.restart("a")
     world.run_for(MINUTE)
-    assert [group.is_stopped for group in world.node("a").service_calls.listed()] == [True]
+    assert [group.is_stopped for group in world.node("a").service_calls.server.listed()] == [True]
     assert world.node("a").service_calls.next_deadline() is None
 
 
@@ -166,7 +166,7 @@ def test_a_far_station_of_a_lattice_follows_an_address_whose_leader_is_lost():
 
 
 def test_only_the_replies_of_asked_nodes_to_the_latest_calls_are_kept(world, monkeypatch):
-    monkeypatch.setattr(calls, "CALLS_MAX", 2)
+    monkeypatch.setattr(caller, "CALLS_MAX", 2)
     machine = world.node("a").service_calls
     asked, other = (world.host(name).id for name in "bc")
 
@@ -179,7 +179,7 @@ def test_only_the_replies_of_asked_nodes_to_the_latest_calls_are_kept(world, mon
         machine.handle(ServiceCalled((asked,), call), world.now)
         for source in (asked, other):
             receive(source, SERVICE_CALLS.encode(ServiceReply(call.number)))
-    assert [list(machine.replies_to(call)) for call in sent] == [[], [asked], [asked]]
+    assert [list(machine.caller.replies_to(call)) for call in sent] == [[], [asked], [asked]]
     assert [note.code for note in receive(asked, b"\x01")] == ["bad-message"]
 
 

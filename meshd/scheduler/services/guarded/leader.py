@@ -353,7 +353,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             user=definition.user,
             stored_at=last.at,
             writes_answers=group.newest.writes_answers,
-            version=max(0, definition.version - 1),
+            version=definition.updates,
         )
         due_at = min(last.at, now) + row.every_ns if last.turn else now
         service = LedService(definition.name, row, due_at, now, group=group, noted_turn=last.turn)

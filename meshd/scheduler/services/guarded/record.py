@@ -12,7 +12,7 @@ from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
-from typing import Annotated, Literal
+from typing import Annotated, Literal, cast
 
 import msgspec
 from msgspec import Meta, msgpack
@@ -81,6 +81,11 @@ class ServiceDefinition(msgspec.Struct, frozen=True, array_like=True):
     def __post_init__(self) -> None:
         if fault := key_fault(self.spec, "a service"):
             raise ValueError(fault)
+
+    @property
+    def updates(self) -> int:
+        """The number of updates so far, which rows, calls and statuses have as their version."""
+        return max(0, self.version - 1)
 
 
 class TurnResult(msgspec.Struct, frozen=True, array_like=True):
@@ -161,7 +166,8 @@ class ServiceState(msgspec.Struct, frozen=True, array_like=True):
             The new value, and the rows that must be proposed together with it.
         """
         written: dict[str, bytes] = {}
-        rows = ChainMap(written, dict(held))
+        # A ChainMap writes only to its first mapping.
+        rows = ChainMap(written, cast("dict[str, bytes]", held))
         with_id = self.with_id
         without_id = self.without_id
         for outcome in (*(self.outcomes or ()), *new):
