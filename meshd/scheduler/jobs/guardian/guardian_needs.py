@@ -1,14 +1,19 @@
-"""The conditions that a job sets for the nodes that replicate it."""
+"""The conditions that a node must meet to become a guardian."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import islice
 from typing import NamedTuple
 
 from meshd.routing.router import Router
+from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.states import JobRow
 from meshd.scheduler.placement.constraints import missing_features, operator_of
+from meshd.scheduler.placement.replicas import stays_in_contact
+from protocols.bounds import GUARDIANS_MAX
 from protocols.features import guardian_features
-from protocols.types import NodeId
+from protocols.types import Instant, NodeId
 
 
 class GuardianNeeds(NamedTuple):
@@ -30,3 +35,15 @@ class GuardianNeeds(NamedTuple):
         if self.operator and node != self.home and operator_of(router, node) != self.operator:
             return False
         return not missing_features(router, node, self.features)
+
+
+def steady_guardians(
+    router: Router, leader: NodeId, nodes: Iterable[NodeId], ends_at: Instant, now: Instant
+) -> list[NodeId]:
+    """Return the first `GUARDIANS_MAX` nodes that stay in contact with a leader until `ends_at`.
+
+    Jobs and services both choose by this rule. The leader itself qualifies if it is among `nodes`.
+    """
+    until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
+    steady = (n for n in nodes if n == leader or stays_in_contact(router, leader, n, until, now))
+    return list(islice(steady, GUARDIANS_MAX))

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import replace
-from itertools import islice
 from random import Random
 
 import msgspec
@@ -37,7 +36,7 @@ from meshd.scheduler.jobs.guardian.events import (
     ReplicationReady,
     RowsCommitted,
 )
-from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
+from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds, steady_guardians
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob, pushes_of
@@ -60,7 +59,7 @@ from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.placement.replicas import choose_replicas, stays_in_contact
+from meshd.scheduler.placement.replicas import choose_replicas
 from meshd.scheduler.replication import barriers
 from meshd.scheduler.replication.config import RaftConfig
 from meshd.scheduler.replication.copy_progress import FetchAdvancedAt
@@ -748,9 +747,7 @@ class JobReplicator:
         able = (node for node in able if not router.outages.is_retiring(node, now))
         led = self._table.led_groups
         able = (n for n in able if led[n] < EARLIER_GUARDIAN_JOBS_MAX or self._can_idle(n))
-        until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
-        steady = (node for node in able if stays_in_contact(router, self._me, node, until, now))
-        return list(islice(steady, GUARDIANS_MAX))
+        return steady_guardians(router, self._me, able, ends_at, now)
 
     def _next_attempt(self, job: LedJob, now: Instant) -> Instant:
         """Return when to look again for the guardians of a job that has none."""

@@ -1,22 +1,27 @@
-"""The choice of a service's guardians: satellites of its operator that stay in contact."""
+"""The choice of a service's guardians: nodes of its operator that stay in contact.
+
+Where satellites have lasers, a service normally belongs in orbit, so that it outlives all stations.
+Otherwise its guardians are chosen like those of a job, among the nodes in contact with its leader.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from itertools import islice
 
 from meshd.routing.router import Router
 from meshd.routing.tolerances import STEADY
+from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.placement.constraints import missing_features
+from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.placement.replicas import AHEAD_MAX_NS, choose_replicas, stays_in_contact
+from meshd.scheduler.placement.replicas import AHEAD_MAX_NS, choose_replicas
 from meshd.scheduler.replication.admission import is_forming
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.record import ServiceDefinition
 from protocols import abilities
 from protocols.bounds import GUARDIANS_MAX
 from protocols.features import guardian_features
+from protocols.jobspec import JobSpec
 from protocols.types import Instant, NodeId
 
 
@@ -28,15 +33,28 @@ class Recruitment:
         self._router = router
         self._loads = loads
         self._ownership = ownership
+        self._constraints = PlacementConstraints(router)
+
+    def belongs_in_orbit(self, spec: JobSpec, guardians: int, now: Instant) -> bool:
+        """Return whether only satellites should guard a service that is started at this node.
+
+        They need lasers to reach each other. Stations to which the service is confined may guard it
+        even then, provided that enough nodes stay in contact with this one.
+        """
+        router = self._router
+        if not (router.geometry.has_orbits and router.has_lasers):
+            return False
+        if not _is_confined(spec):
+            return True
+        until = contact_horizon(router, now)
+        steady = steady_guardians(router, self._me, self._ranked(spec, (), until, now), until, now)
+        hosts = self._preferred(spec, [self._me, *steady])
+        has_station = any(router.directory.satellite(node) is None for node in hosts)
+        return not has_station or len(steady) + 1 < guardians
 
     def admits(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a node's presence allows it to be invited, wherever it is at present."""
-        return (
-            self._router.directory.supports(node, abilities.GUARDED_SERVICES)
-            and not missing_features(self._router, node, guardian_features(definition.spec))
-            and not self.is_grounded(definition, node)
-            and self._ownership.has_say(node, self._me)
-        )
+        return self._can_guard(definition.spec, node) and not self.is_grounded(definition, node)
 
     def is_grounded(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a service belongs in orbit, and a node is not there."""
@@ -51,25 +69,33 @@ class Recruitment:
     ) -> list[NodeId]:
         """Return the best nodes to invite, except for those in `taken`.
 
-        A station is about to hand the group over, so its candidates need to stay in contact with
-        each other instead of with it.
+        A station is about to hand over a service that belongs in orbit, so its candidates need to
+        stay in contact with each other instead of with it. Unlike a job, a service cannot begin
+        with fewer guardians, so without lasers any node in reach may complete a new group.
         """
         router = self._router
         definition = group.definition
-        until = now + AHEAD_MAX_NS
-        if router.plan_end is not None:  # Beyond it, no node would seem to be in contact.
-            until = max(now, min(until, router.plan_end - STEADY.limit_ns))
+
+        def reachable_until(ends_at: Instant) -> list[NodeId]:
+            return [
+                node
+                for node in self._ranked(definition.spec, taken, ends_at, now)
+                if not self.is_grounded(definition, node)
+                if group.newest.is_inline or not self.is_old(node)
+            ]
+
+        until = contact_horizon(router, now)
+        if definition.in_orbit:
+            until = min(until, now + AHEAD_MAX_NS)
         is_grounded = self.is_grounded(definition, self._me)
-        ends_at = now if is_grounded else until
-        able = [
-            node
-            for node in choose_replicas(router, self._loads, self._me, taken, ends_at, now)
-            if self.admits(definition, node) and not router.outages.is_retiring(node, now)
-            if group.newest.is_inline or not self.is_old(node)
-        ]
+        able = reachable_until(now if is_grounded else until)
         hub = able[0] if able and is_grounded else self._me
-        steady = (n for n in able if n == hub or stays_in_contact(router, hub, n, until, now))
-        return list(islice(steady, GUARDIANS_MAX))
+        steady = steady_guardians(router, hub, able, until, now)
+        if group.is_formed or router.has_lasers:
+            return steady
+        passing = [node for node in reachable_until(now) if node not in steady]
+        passing.sort(key=lambda node: router.directory.satellite(node) is not None)
+        return [*steady, *passing][:GUARDIANS_MAX]
 
     def should_leave(self, group: ServiceGroup, node: NodeId, now: Instant) -> bool:
         """Return whether a member should give up its role: it retires, is full or is a station.
@@ -86,3 +112,39 @@ class Recruitment:
             return True  # It was rolled back, and may answer although it can store no state.
         is_known = node in directory.members or directory.site(node) is not None
         return is_retiring or (is_known and self.is_grounded(group.definition, node))
+
+    def _can_guard(self, spec: JobSpec, node: NodeId) -> bool:
+        return (
+            self._router.directory.supports(node, abilities.GUARDED_SERVICES)
+            and not missing_features(self._router, node, guardian_features(spec))
+            and self._ownership.has_say(node, self._me)
+        )
+
+    def _ranked(
+        self, spec: JobSpec, taken: Collection[NodeId], ends_at: Instant, now: Instant
+    ) -> list[NodeId]:
+        """Return the nodes of `choose_replicas` that can guard a service, preferred ones first."""
+        able = [
+            node
+            for node in choose_replicas(self._router, self._loads, self._me, taken, ends_at, now)
+            if self._can_guard(spec, node) and not self._router.outages.is_retiring(node, now)
+        ]
+        preferred = self._preferred(spec, able)
+        return sorted(able, key=lambda node: node not in preferred)
+
+    def _preferred(self, spec: JobSpec, nodes: list[NodeId]) -> set[NodeId]:
+        """Return those of some nodes to which a service is confined, if it is confined at all."""
+        if not _is_confined(spec):
+            return set()
+        return set(nodes).difference(self._constraints.permanent_reasons(spec, nodes))
+
+
+def contact_horizon(router: Router, now: Instant) -> Instant:
+    """Return the latest time for which contacts are predicted, since a service has no deadline."""
+    if router.plan_end is None:
+        return now + AHEAD_MAX_NS
+    return max(now, router.plan_end - STEADY.limit_ns)
+
+
+def _is_confined(spec: JobSpec) -> bool:
+    return bool(spec.placement.nodes or spec.placement.labels)

@@ -1,0 +1,31 @@
+"""Predicts from the contact plan whether the guardians of a new service will keep a majority."""
+
+from __future__ import annotations
+
+from meshd.routing.router import Router
+from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
+from meshd.scheduler.services.guarded.group import ServiceGroup
+from meshd.scheduler.services.guarded.recruitment import contact_horizon
+from protocols.types import Instant
+
+
+def quorum_warnings(router: Router, group: ServiceGroup, now: Instant) -> list[str]:
+    """Return a warning if no majority of a new service's guardians stays in contact.
+
+    A group that is still forming is judged only in a fleet without lasers. It has by then invited
+    the nodes that stay in contact, and the rest will come from passes.
+    """
+    if router.plan_end is None or (router.has_lasers and not group.is_formed):
+        return []
+    nodes = sorted(group.guardians if group.is_formed else (group.raft.me, *group.raft.others))
+    definition = group.definition
+    majority = definition.guardians // 2 + 1
+    until = contact_horizon(router, now)
+    if any(len(steady_guardians(router, each, nodes, until, now)) >= majority for each in nodes):
+        return []
+    return [
+        f"{definition.name} has found no {majority} guardians that stay in contact with each "
+        "other, so it will often lack a majority, and requests will then fail with no-quorum; "
+        f"start it at one of {definition.guardians} stations that have slots and are linked on the "
+        "ground, or without guardians"
+    ]
