@@ -18,7 +18,6 @@ from meshd.scheduler.placement.succession import (
     Place,
 )
 from meshd.scheduler.services.trials import Blame, ControlTrial, UpdateTrial
-from meshd.scheduler.services.trials import TurnFailure as TurnFailure
 from protocols.appended import LastFieldOptional
 from protocols.errors import UNREADABLE, MeshError
 from protocols.jobspec import JobSpec

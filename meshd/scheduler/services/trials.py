@@ -8,6 +8,7 @@ timeouts instead of two to isolate a request that hangs.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -17,6 +18,13 @@ from protocols.types import NodeId
 _DELIBERATE = ("command-failed", "wasm-failed", "bad-answers", "answers-unsupported")
 """The error codes of a program that has ended by itself. Others may be due to a node's overload."""
 
+_KILLED = re.compile(r"the command ended with (signal (9|15)|exit code (137|143))\b")
+"""The start of the message about a command that has died of SIGKILL or SIGTERM.
+
+A shell reports such a death of its child as 128 plus the signal. Hosts of all releases give these
+failures the code "command-failed", so only the message tells them from the program's own verdict.
+"""
+
 
 @dataclass(slots=True)
 class Blame:
@@ -25,7 +33,7 @@ class Blame:
     suspects: dict[str, set[str]] = field(default_factory=dict)
     """The ids of the queued requests that were in a failed turn, and so get a turn of their own.
 
-    Each has the error codes of those of its failures after which a control trial succeeded.
+    Each has the `TurnFailure.cause` of its failures after which a control trial succeeded.
     """
     proven: NodeId | None = None
     """The node on which the program last succeeded, or None if a node has failed since."""
@@ -54,14 +62,15 @@ class Blame:
         """Record a successful control trial, and return whether to reject the turn's lone request.
 
         The node may have recovered just in between. A request is therefore rejected only if the
-        program had also succeeded there before or, after a limit or a crash, at the second time.
+        program had also succeeded there before. After a limit, a crash or a kill from outside, it
+        is rejected the second time.
         """
         failure = trial.failure
         earlier = [self.suspects.setdefault(request, set()) for request in requests]
-        is_repeated = all(failure.code in causes for causes in earlier)
+        is_repeated = all(failure.cause in causes for causes in earlier)
         is_certain = self.proven == trial.node if failure.is_deliberate else is_repeated
         for causes in earlier:
-            causes.add(failure.code)
+            causes.add(failure.cause)
         self._on_success(trial.node, len(trial.texts))
         return is_certain and len(requests) == 1
 
@@ -98,9 +107,14 @@ class TurnFailure(NamedTuple):
     message: str = ""
 
     @property
+    def cause(self) -> str:
+        """The error code, or "killed" if the program has died of SIGKILL or SIGTERM."""
+        return "killed" if _KILLED.match(self.message) else self.code
+
+    @property
     def is_deliberate(self) -> bool:
         """Whether the failure is the program's own verdict."""
-        return self.code in _DELIBERATE
+        return self.cause in _DELIBERATE
 
 
 class ControlTrial(NamedTuple):

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from signal import SIGABRT, SIGKILL, SIGSEGV, SIGTERM
+
 import pytest
 
+from meshd.host.workers.child.command import _reason
 from meshd.scheduler.services.trials import Blame, TurnFailure
 
 REFUSAL = TurnFailure("command-failed", "the command ended with exit code 1")
@@ -56,3 +59,16 @@ def test_only_a_program_that_may_need_a_request_gets_a_second_control(blame):
     assert blame.second_control(first, TIMEOUT) is None
     blame.on_turn_succeeded("a", 0, [])
     assert blame.second_control(first, REFUSAL) is None
+
+
+@pytest.mark.parametrize("status", [-SIGKILL, -SIGTERM, 128 + SIGKILL, 128 + SIGTERM])
+def test_a_kill_must_repeat_even_after_a_refusal_in_the_same_batch(blame, status):
+    killed = TurnFailure("command-failed", f"{_reason(status)}: last words")
+    assert not rejects(blame, REFUSAL, ("x", "y"))
+    assert not rejects(blame, killed)
+    assert rejects(blame, killed)
+
+
+@pytest.mark.parametrize("status", [9, 15, -SIGABRT, -SIGSEGV])
+def test_any_other_end_is_the_verdict_of_the_program(blame, status):
+    assert rejects(blame, TurnFailure("command-failed", f"{_reason(status)}: {_reason(-SIGKILL)}"))
