@@ -83,7 +83,11 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
         if log.reports["accepted"]:
             has_majority = log.job not in without_majority
             survival.check(log, has_majority=has_majority, has_room=log.job not in without_room)
-    stuck = {Waiver.LOST_MAJORITY: without_majority, Waiver.FULL_DISK: without_room}
+    stuck = {
+        Waiver.LOST_MAJORITY: without_majority,
+        Waiver.FULL_DISK: without_room,
+        Waiver.LOST_RESULTS: survival.jobs_awaiting_makers(),
+    }
     leftovers = Leftovers(simulator, reached, stuck)
     for host in living_hosts(simulator):
         leftovers.check(host)

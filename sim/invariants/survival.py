@@ -19,7 +19,7 @@ from meshd.core.storage import DAMAGED
 from meshd.scheduler.jobs.attempts import later_attempt_ids
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
-from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST
+from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST, makers_of
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, founders_of, job_row_from
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER, RESULT_ROW, JobStatus, JobView, Phase
 from meshd.scheduler.placement.constraints import operator_of
@@ -74,6 +74,16 @@ class JobSurvival:
             for runner in runners
             for shard in runner.held.values()
             if self._gone.issuperset((shard.scheduler, *shard.offer.guardians))
+        }
+
+    def jobs_awaiting_makers(self) -> set[JobId]:
+        """Return the running jobs that only wait for a maker that is gone with its outputs."""
+        views = (job_view(self._remaining, x.job, x.node) for x in self._recorder.jobs.values())
+        running = (view for view in views if view and view.row.status is JobStatus.RUNNING)
+        return {
+            view.job
+            for view in running
+            if self._has_lost_maker(view) and not self._gone.isdisjoint(makers_of(view).values())
         }
 
     def followers_of(self, stuck: set[JobId]) -> set[JobId]:

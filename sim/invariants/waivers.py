@@ -49,7 +49,8 @@ class Waiver(StrEnum):
     """
     LOST_RESULTS = "lost-results"
     """A result or a published output is missing, a retention deletes a result of unknown age, or a
-    standing job's result is that of a forgotten version.
+    standing job's result is that of a forgotten version. A job that waits for a maker that is gone
+    keeps its own packets and blobs meanwhile.
 
     The waiver applies only if a lost or restored disk held results of that job, that output or that
     version.

@@ -64,6 +64,7 @@ FINDINGS = {
     "correction-expired-on-a-fast-clock": "A fast clock discards no correction early.",
     "withdrawal-dropped-in-a-lattice": "A lost withdrawal of a suspicion is repaired.",
     "revived-job-behind-a-tombstone": "A revived job ends once its sink accepts results again.",
+    "job-awaits-a-destroyed-maker": "A job keeps its blobs while it waits for lost outputs.",
     "damaged-proven-version": "A rollback gets a damaged file back from another node.",
 }
 """The name of each stored scenario, and what it shows."""
