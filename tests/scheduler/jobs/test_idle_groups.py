@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from meshd.scheduler.jobs.guardian import replica_table, replicator
+from meshd.scheduler.jobs.guardian import guardian_needs, replica_table, replicator
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.state import RaftOutput
@@ -159,7 +159,7 @@ def test_idle_groups_stay_quiet_across_a_gap(sent, monkeypatch):
         return [node for node in sorted(router.directory.members) if node not in (me, *taken)]
 
     monkeypatch.setattr(replicator, "choose_replicas", anyone)
-    monkeypatch.setattr(replicator, "stays_in_contact", lambda *_: True)
+    monkeypatch.setattr(guardian_needs, "stays_in_contact", lambda *_: True)
     windows = [(0, 40 * SECOND), (3 * MINUTE, 60 * MINUTE)]
     world = mesh({"ab": windows, "ac": windows, "bc": ALWAYS})
     jobs = waiting_jobs(world)

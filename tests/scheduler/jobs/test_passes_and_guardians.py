@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from meshd.scheduler.jobs.guardian import replicator
+from meshd.scheduler.jobs.guardian import guardian_needs, replicator
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
@@ -97,7 +97,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Instant, str, str]]:
 
     monkeypatch.setattr(JobReplicator, "_send", record)
     monkeypatch.setattr(replicator, "choose_replicas", anyone)
-    monkeypatch.setattr(replicator, "stays_in_contact", lambda *_: True)
+    monkeypatch.setattr(guardian_needs, "stays_in_contact", lambda *_: True)
     return messages
 
 
