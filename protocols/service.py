@@ -83,6 +83,8 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
     """The interval between turns after an "update"."""
     origin: Node_ | None = None
     """A node whose services a "find" asks for, whatever their names are."""
+    holders: Annotated[tuple[Node_, ...], Meta(max_length=GUARDIANS_MAX)] | None = None
+    """The nodes to pass a "discard" on to if it removes a stopped service, or else None."""
 
 
 class NamedNode(msgspec.Struct, frozen=True, array_like=True):
@@ -193,6 +195,10 @@ class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-re
     """The encoded `JobSpec` of a turn, for "program"."""
     started: Annotated[tuple[Job_, ...], Meta(max_length=STARTED_MAX)] | None = None
     """The services that the call's `origin` has started, or None if it was not read."""
+    logged_turns: Count | None = None
+    """Number of committed turns that the sender's log has covered, or None if it cannot tell."""
+    log_loss: Text = ""
+    """The reason why `logs` may lack entries that the sender once had, or ""."""
 
 
 ServiceMessage: TypeAlias = ServiceCall | ServiceReply

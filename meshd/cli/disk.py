@@ -59,6 +59,8 @@ def disk(home: Home = None, json: Json = False) -> None:
 
 
 def _title(part: dict[str, Any]) -> str:
+    if part.get("held_by", "").startswith("stopped service"):
+        return f"state of {part['held_by']}"
     owner = f"of {part['held_by']}" if part.get("held_by") else part["name"]
     return f"{_TITLES.get(part['kind'], part['kind'])} {owner}".strip()
 

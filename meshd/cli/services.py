@@ -1,4 +1,4 @@
-"""The `meshd service` commands that list, show, ask, read and stop services.
+"""The `meshd service` commands that list, show, ask, read, stop and remove services.
 
 A service is a stateful program that runs periodically and on request. Each run is called a turn.
 """
@@ -200,7 +200,9 @@ def ask(
     text: Annotated[
         str,
         typer.Argument(
-            metavar="TEXT", help="Text to append to the program's arguments for this run."
+            metavar="TEXT",
+            help="Text to append to the program's arguments for this run. At most 1,024 "
+            "characters of UTF-8.",
         ),
     ],
     id: RequestId = None,
@@ -254,7 +256,9 @@ def logs(name: Address, home: Home = None, json: Json = False) -> None:
     lines = [line for row in answer["turns"] for line in _log_lines(row)]
     for line in lines:
         print_line(line)
-    if not lines:
+    if not lines and answer["warnings"]:
+        print_status(f"what is left of the log of {answer['service']} is empty")
+    elif not lines:
         print_status(f"no recent turn of {answer['service']} has failed or written to stderr")
 
 
@@ -292,7 +296,7 @@ def state(
 
 
 def stop(name: Address, force: Force = False, home: Home = None, json: Json = False) -> None:
-    """Stop a service. Its last state is kept.
+    """Stop a service. Its last state is kept until `meshd service rm`.
 
     Example: meshd service stop count
     """
@@ -301,3 +305,17 @@ def stop(name: Address, force: Force = False, home: Home = None, json: Json = Fa
     print_warnings(answer)
     outcome = "has stopped" if answer["status"] == "stopped" else "was abandoned"
     print_outcome(answer, f"{name} {outcome} after {answer['turns']} turns", json)
+
+
+def rm(name: Address, home: Home = None, json: Json = False) -> None:
+    """Delete a stopped service and its last state.
+
+    All its guardians free the space, and one that is away does so when it returns. If several
+    stopped services have the name, give the address of one.
+
+    Example: meshd service rm count
+    """
+    with working(f"removing {name}"):
+        answer = Client(home).post(service_path(name, "/remove"))
+    print_warnings(answer)
+    print_outcome(answer, f"removed {name} and its state after {answer['turns']} turns", json)

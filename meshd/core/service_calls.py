@@ -20,7 +20,7 @@ class CallService(msgspec.Struct, frozen=True, tag="CallService"):
 
     address: str
     """The service's name, its identity `NAME@TAG`, or its address `NAME@TAG:SITE,SITE`."""
-    verb: Literal["show", "ask", "stop", "logs", "state", "program", "update"]
+    verb: Literal["show", "ask", "stop", "logs", "state", "program", "update", "remove"]
     id: str = ""
     """The idempotency key, which "ask" and "update" need."""
     text: str = ""

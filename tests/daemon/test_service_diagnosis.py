@@ -8,11 +8,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from meshd.daemon.api.schema.services import AskServiceRequest, StartServiceRequest
+from meshd.daemon.api.schema import PrepareBlobsRequest
+from meshd.daemon.api.schema.services import (
+    AskServiceRequest,
+    StartServiceRequest,
+    StopServiceRequest,
+)
+from meshd.daemon.handlers.blobs import BlobsApi
+from meshd.daemon.handlers.disk import DiskApi
 from meshd.demo.constellation import EPOCH
 from meshd.host.config import Config
 from meshd.node.requests.services import find_service
 from meshd.orbits.contacts.coverage import coverage_of
+from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.jobspec import RegionSpec
 from protocols.types import MINUTE
@@ -75,3 +83,21 @@ async def test_a_service_without_a_node_over_its_region_names_the_next_one(tmp_p
         expected = r"may still be processed\): no node is over its region; sat comes"
         with pytest.raises(MeshError, match=expected):
             await services.ask("count", AskServiceRequest("x", 0.1))
+
+
+async def test_a_full_store_names_the_stopped_service_that_fills_it(group: DaemonGroup) -> None:
+    daemon = await group.up("a", Config(name="a", allow_command=True, blobs_max_mb=8))
+    services = daemon.api.services
+    await services.start(StartServiceRequest("big", turn("head", "-c4000000", "/dev/zero"), 600.0))
+    await until(lambda: find_service(daemon.context, "big").row.turn == 1)
+    await services.stop("big", StopServiceRequest())
+    parts = (await DiskApi(daemon.context).usage()).parts
+    (part,) = (each for each in parts if each.advice.startswith("meshd service rm big@"))
+    identity = part.advice.split()[-1]
+    prepare = daemon.api.bind(BlobsApi.prepare)
+    upload = PrepareBlobsRequest({cid_of(b"other"): 5_000_000})
+    with pytest.raises(MeshError, match=f"`meshd service rm` frees: {identity}"):
+        await prepare(request=upload)
+    await services.remove(identity)
+    await until(lambda: daemon.blobs.ledger.bytes_pinned < 1_000_000)
+    await prepare(request=upload)

@@ -149,6 +149,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/services/{service}/program",  # Its variables may be secrets.
         "POST /v1/services/{service}/update",
         "POST /v1/services/{service}/stop",
+        "POST /v1/services/{service}/remove",
     ),
     AccessRule(_READ_OWN, "standing job"): (
         "GET /v1/standing",

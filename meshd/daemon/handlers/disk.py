@@ -15,6 +15,7 @@ from meshd.core import OwnerKind
 from meshd.daemon.api.schema.disk import DiskPart, DiskUsage, PartKind
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blob_owners import kinds_of, owner_name
+from meshd.daemon.handlers.stopped_services import stopped_states
 from meshd.host.adapters.blob_store import BLOBS_FOLDER, PARTIAL_FOLDER
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.adapters.log_file import LOG
@@ -69,6 +70,11 @@ class DiskApi:
             cid: self._blob_purpose(cid, finished, is_pinned=is_pinned)
             for cid, _, is_pinned in store.view()
         }
+        for cid, service in stopped_states(context).items():
+            if cid in owners and owners[cid].kind in ("job-results", "programs-and-inputs"):
+                advice = f"meshd service rm {service}"
+                held_by = f"stopped service {service}"
+                owners[cid] = owners[cid]._replace(advice=advice, held_by=held_by)
         parts = await trio.to_thread.run_sync(_measure, context.home, BLOBS_FOLDER, owners)
         return DiskUsage(
             home=str(context.home),

@@ -1,6 +1,7 @@
-"""The request that reads, asks, updates or stops a service.
+"""The request that reads, asks, updates, stops or removes a service.
 
-It works at any node, except that a service without guardians is asked and stopped only at its home.
+It works at any node, except that a service without guardians is asked, stopped and removed only
+at its home.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import re
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.base.service_arguments import check_request_text
 from meshd.core import BlobsHeld, OwnerKind
 from meshd.core.operator_requests import AskService, StopService
 from meshd.core.service_calls import CallService, ServiceCalled, ServiceReported
@@ -17,8 +19,9 @@ from meshd.node.requests import services
 from meshd.node.requests.context import CallContext, EventClock, RequestContext
 from meshd.node.requests.job_admission import decode_spec
 from meshd.node.requests.job_ownership import check_own
-from meshd.node.requests.procedure import Procedure, WaitUntil
+from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitUntil
 from meshd.node.requests.service_exchange import ServiceExchange
+from meshd.node.requests.service_removal import check_removal, remove
 from meshd.node.requests.service_search import (
     SURVEY_S,
     Countdown,
@@ -33,7 +36,7 @@ from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.services.replies import describe_end
 from meshd.scheduler.services.server import check_program_size, with_limitation
 from meshd.scheduler.services.service import Service
-from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX, TEXT_MAX
+from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.service import (
     HEAD_BYTES_MAX,
@@ -42,7 +45,7 @@ from protocols.service import (
     ServiceReply,
     ServiceStatus,
 )
-from protocols.types import SECOND
+from protocols.types import SECOND, NodeId
 
 CALL_WAIT_S_MAX = 3_600
 """Maximum time, in seconds, for which a request waits for a service with guardians."""
@@ -56,6 +59,7 @@ _FORCE = "; if they are lost for good, --force deletes what is left of the servi
 
 def call_service(context: RequestContext, request: CallService) -> Procedure[ServiceReported]:
     """Find a service, check that it is the caller's, and make the call."""
+    check_request_text(request.text)
     own = context.node.service_calls.server.unguarded(request.address)
     if is_local := not services.may_have_guardians(context, request.address):
         services.find_service(context, request.address)
@@ -67,15 +71,24 @@ def call_service(context: RequestContext, request: CallService) -> Procedure[Ser
     is_change = request.verb in ("ask", "stop", "update")
     search = ServiceSearch.from_address(context, request.address)
     search.seeks_homes = own is None and request.verb not in ("ask", "stop")
-    yield from search.survey(min(SURVEY_S, request.wait_s))
+    yield from search.survey(min(SURVEY_S, request.wait_s), awaits_all=request.verb == "remove")
     while is_change and not search.found() and search.silent() and timeout.left_s:
         yield from search.round(timeout)
+    users = [each.user for _, each in search.found()]
+    if users and not is_local and not any(map(context.caller.sees, users)):
+        # Another user's service may have settled the search before the caller's own was reported.
+        yield from search.survey(min(SURVEY_S, request.wait_s), awaits_all=True)
     status = _choose(context, search, is_local=is_local)
     warnings = search.warnings() if status.is_stopped or status.home else []
     is_ended = status.code == "revoked" and request.verb != "stop"
     if warnings and is_change and status.is_stopped and not is_ended:
         advice = f"try again later, or name the stopped one: {status.group}"
         raise MeshError("no-quorum", f"{warnings[0]}; {advice}")
+    if request.verb == "remove":
+        check_removal(context, search, status)
+        warnings = []  # The removal names the silent nodes itself.
+    if is_change or request.verb == "remove":
+        yield BEFORE_CHANGE
     search.service = status.group  # No retry may reach a later service of the same name.
     report = yield from _VERBS[request.verb](
         context, ServiceExchange(context, search, timeout), request
@@ -98,8 +111,6 @@ def _fault(request: CallService) -> str:
         return f"no program has the version {request.version}"
     if request.force and request.verb != "stop":
         return "only the stop of a service can be forced"
-    if len(request.text) > TEXT_MAX:
-        return f"a request's text must have at most {TEXT_MAX:,} characters"
     return ""
 
 
@@ -116,12 +127,13 @@ def _choose(context: RequestContext, search: ServiceSearch, *, is_local: bool) -
         raise MeshError(OTHER_OPERATOR, f"{message}; use a daemon of that operator")
     if not found:
         raise unknown_service(context, name)
-    live = [each for each in found if search.may_run(each) and context.caller.sees(each.user)]
+    own = [each for each in found if context.caller.sees(each.user)]
+    live = [each for each in own if search.may_run(each)]
     if len(live) > 1:
         identities = " or ".join(map(_describe_namesake, live))
         message = f"{name} was started at nodes that did not know of each other"
         raise InputError("ambiguous-service", f"{message}; name one service: {identities}")
-    status = (live or found)[0]
+    status = (live or own or found)[0]
     # The daemon has checked a local name, and alone knows the user of an early release's service.
     if status.user or not is_local:
         check_own(context, name, status.user, "service")
@@ -198,8 +210,24 @@ def _logs(
     turns = dict.fromkeys(turn for node in sorted(replies) for turn in replies[node].logs)
     report = _report(context, exchange, ServiceReply(0, turn=status.turn, state=status.state))
     report = replace(report, logs=tuple(sorted(turns, key=lambda each: (each.turn, each.at))))
-    silent = search.names_of(node for node in (*nodes, *search.silent()) if node not in replies)
-    return _warned(report, f"turns may be missing: no answer from {silent}") if silent else report
+    losses = _log_losses(search, status, replies)
+    return _warned(report, *(f"turns may be missing: {loss}" for loss in losses))
+
+
+def _log_losses(
+    search: ServiceSearch, status: ServiceStatus, replies: dict[NodeId, ServiceReply]
+) -> list[str]:
+    """Return the reasons why the logs in some replies may not cover all turns of a service."""
+    losses = sorted(reply.log_loss for reply in replies.values() if reply.log_loss)
+    asked = (*search.extended.intersection(search.reporters(status)), *search.silent())
+    if silent := search.names_of(node for node in asked if node not in replies):
+        losses.append(f"no answer from {silent}")
+    uncounted = status.turn - sum(reply.logged_turns or 0 for reply in replies.values())
+    if losses or uncounted <= 0:
+        return losses
+    if old := search.names_of(node for node in replies if replies[node].logged_turns is None):
+        return [f"the earlier release at {old} does not report whether a restart has cut its log"]
+    return [f"the log of an earlier leader, with {uncounted:,} of {status.turn:,} turns, is gone"]
 
 
 def _ask(
@@ -290,6 +318,7 @@ _VERBS = {
     "ask": _ask,
     "update": _update,
     "stop": _stop,
+    "remove": remove,
 }
 """The procedure for each verb of `CallService`, which runs once the service has been found."""
 

@@ -96,6 +96,10 @@ class ServiceSearch:
         """Return the nodes that have answered that they know a service."""
         return [node for node, group in self._reports if node and group == status.group]
 
+    def guardians_of(self, status: ServiceStatus) -> list[NodeId]:
+        """Return the ids or site addresses at which a service's guardians are called."""
+        return list(map(self._address_of, status.guardians))
+
     def best_guardian(self) -> tuple[NodeId, ServiceStatus] | None:
         """Return the best informed node that has the record of the identity that is sought."""
         reports = (
@@ -109,7 +113,7 @@ class ServiceSearch:
         """Return whether a service runs, or did so when its guardians were last heard of."""
         if status.is_stopped or status.code == "revoked":
             return False
-        others = {self._address_of(each) for each in status.guardians} - {self._context.me}
+        others = set(self.guardians_of(status)) - {self._context.me}
         return is_live(status) or (bool(others) and others.isdisjoint(self.codes))
 
     def silent(self) -> list[NodeId]:
@@ -132,17 +136,28 @@ class ServiceSearch:
             return []
         if not found or found[0][1].is_stopped:
             return self.silent()
-        guardians = list(map(self._address_of, found[0][1].guardians))
+        guardians = self.guardians_of(found[0][1])
         return [node for node in self.silent() if node not in guardians]
 
-    def survey(self, within_s: float = SURVEY_S) -> Procedure[None]:
+    def survey(self, within_s: float = SURVEY_S, *, awaits_all: bool = False) -> Procedure[None]:
         """Search until a leader or every node has replied, or the time is over."""
         countdown = Countdown(self._context, within_s)
         while True:
-            yield from self.round(countdown)
+            yield from self.round(countdown, awaits_all=awaits_all)
             has_leader = any(status.leader for _, status in self.found())
             if has_leader or self._is_settled() or not self.silent() or not countdown.left_s:
-                return
+                break
+        self._drop_removed()
+
+    def _drop_removed(self) -> None:
+        """Drop the services that have a tombstone here, or that all their guardians now deny."""
+        for _, status in self.found():
+            have_replied = all(self.codes.get(node) == "" for node in self.guardians_of(status))
+            is_denied = have_replied and not self.reporters(status)
+            if is_denied or status.group in self._context.node.service_calls.removals:
+                self._calls.seen.pop(status.group, None)
+                for node in (None, *self.reporters(status)):
+                    self._reports.pop((node, status.group), None)
 
     def round(self, timeout: Countdown, *, awaits_all: bool = False) -> Procedure[None]:
         """Ask each candidate once, and wait until the replies suffice or the round is over."""

@@ -19,7 +19,7 @@ from meshd.node.requests.job_admission import (
     retirement_warnings,
 )
 from meshd.node.requests.job_ownership import check_own
-from meshd.node.requests.procedure import Procedure, WaitUntil
+from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitUntil
 from meshd.node.requests.service_search import (
     Countdown,
     ServiceSearch,
@@ -28,6 +28,7 @@ from meshd.node.requests.service_search import (
     is_live,
 )
 from meshd.scheduler.services.guarded.group import ServiceGroup
+from meshd.scheduler.services.guarded.quorum_forecast import quorum_warnings
 from meshd.scheduler.services.replies import describe_end
 from meshd.scheduler.services.status import status_of
 from meshd.scheduler.services.unguarded import REQUESTS_MAX, SERVICES_MAX, Service
@@ -62,6 +63,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     has_guardians = request.guardians not in (msgspec.UNSET, 0, 1)
     if has_guardians or _may_be_guarded(context, name):
         warnings += yield from _check_namesakes(context, name, has_guardians=has_guardians)
+        yield BEFORE_CHANGE
     if _runs_here(context, name) or request.names_model:
         raise _name_in_use(name)
     if not services.has_room_for(name):
@@ -223,6 +225,7 @@ def _await_guardians(
             f"{definition.name} has not found its {definition.guardians} guardians yet; until it "
             "has, it takes no turn and is lost with this node"
         )
+    warnings += quorum_warnings(context.node.router, group, context.clock.now())
     search = ServiceSearch(context, group.id)
     yield from search.survey()
     own = context.node.service_calls.server.status(group, context.clock.now())

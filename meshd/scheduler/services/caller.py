@@ -42,7 +42,7 @@ CALL_LIFETIME_NS = 10 * SECOND
 POLL_BACKOFF = Backoff(15 * SECOND, 10 * MINUTE)
 """Interval at which the origin of a service polls its guardians. It grows while none answers."""
 
-_POLL = 0
+POLL_NUMBER = 0
 """The number of every such poll, which no other call has."""
 
 SendMessage: TypeAlias = Callable[[NodeId, ServiceMessage, Instant], list[Effect]]
@@ -120,7 +120,7 @@ class CallSender:
         if group is None or group.is_guardian or group.is_stopped:
             self._polls.remove(identity)
             return []
-        call = ServiceCall(_POLL, "find", identity)
+        call = ServiceCall(POLL_NUMBER, "find", identity)
         return self._polls.send(identity, group.guardians, call, now)
 
     def on_reply(self, source: NodeId, reply: ServiceReply, now: Instant) -> list[Effect]:
@@ -133,7 +133,9 @@ class CallSender:
         effects: list[Effect] = []
         for status in reply.services:
             group = self._guarded.find(status.group)
-            is_polled = reply.number == _POLL and group is not None and source in group.guardians
+            is_polled = (
+                reply.number == POLL_NUMBER and group is not None and source in group.guardians
+            )
             if asked and status.is_current and not status.home:
                 observed = replace(status, role="observer", message="", tenures=())
                 remember(self.seen, status.group, observed, SERVICES_KEPT_MAX)

@@ -26,9 +26,10 @@ from meshd.network.courier import Courier
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR, Ownership
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.timing import earliest
-from meshd.scheduler.services.caller import CALL_LIFETIME_NS, CallSender
+from meshd.scheduler.services.caller import CALL_LIFETIME_NS, POLL_NUMBER, CallSender
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import GuardedServices
+from meshd.scheduler.services.guarded.removals import ServiceRemovals
 from meshd.scheduler.services.server import CallServer
 from meshd.scheduler.services.unguarded import Services
 from protocols.codecs import SERVICE_CALLS
@@ -42,7 +43,7 @@ from protocols.service import (
     ServiceMessage,
     ServiceReply,
 )
-from protocols.types import Instant, NodeId
+from protocols.types import Instant, JobId, NodeId
 
 _FOREIGN = "the service belongs to another operator; use a daemon of that operator"
 """The message with which a call between the nodes of two operators is refused."""
@@ -67,26 +68,40 @@ class ServiceCalls(DeadlineReporter):
         label = PacketLabel.SERVICE_CALLS
         courier = Courier(self._me, label, SERVICE_CALL_PORT, SERVICE_CALLS, router)
         self._ids = courier.ids
+        self.removals = ServiceRemovals(context, courier)
         self.caller = CallSender(context, guarded, courier, self._send)
-        self.server = CallServer(context, scheduler, trust, services, guarded, self._send)
+        self.server = CallServer(
+            context, scheduler, trust, services, guarded, self.removals, self._send
+        )
         self.features: tuple[str, ...] = ()
         """The features with which the node's presence must advertise the services known here."""
         guarded.on_change = self._on_change
+        guarded.on_unknown = self._tell_if_removed
 
     def next_deadline(self) -> Instant | None:
-        return earliest(self.caller.next_deadline(), self.server.leases.next_deadline())
+        return earliest(
+            self.caller.next_deadline(),
+            self.server.leases.next_deadline(),
+            self.removals.next_deadline(),
+        )
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
             case ServiceCalled():
                 return self.caller.call(event, now)
-            case ServiceWanted() | Started():
+            case Started(rows=rows):
+                self.removals.restore(rows, now)
+                self.server.on_started()
+                self.report_deadline()
+                self._advertise()
+                return []
+            case ServiceWanted():
                 self._advertise()
                 return []
             case TimerFired():
                 self.server.leases.expire(now)
                 self.report_deadline()
-                return self.caller.wake(now)
+                return self.caller.wake(now) + self.removals.wake(now)
             case BlobLoaded(cid=cid, data=data):
                 return self.server.on_loaded(cid, data, now)
         assert isinstance(event, PayloadArrived)
@@ -114,14 +129,25 @@ class ServiceCalls(DeadlineReporter):
         if self._ownership.has_say(source, self._me):
             if isinstance(message, ServiceCall):
                 return self._on_call(source, message, now)
-            return self.caller.on_reply(source, message, now)
+            confirmed = self.removals.on_reply(source, message, now)
+            return confirmed + self.caller.on_reply(source, message, now)
         return []
 
     def _on_call(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         effects = self.server.on_call(source, call, now)
         if call.verb == "discard":
             self.caller.seen.pop(call.service, None)
+            self._advertise()
+        elif call.number == POLL_NUMBER:
+            effects += self._tell_if_removed(call.service, source, now)
         return effects
+
+    def _tell_if_removed(self, service: JobId, holder: NodeId, now: Instant) -> list[Effect]:
+        """Pass a service's removal, if there was one, to a node that evidently still has it."""
+        if service not in self.removals:
+            return []
+        self.report_deadline()
+        return self.removals.add(service, (holder,), now)
 
     def _on_change(self, group: ServiceGroup, now: Instant) -> list[Effect]:
         self.report_deadline()

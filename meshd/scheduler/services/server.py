@@ -8,7 +8,7 @@ handlers by verb.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
 from msgspec import msgpack
@@ -33,8 +33,10 @@ from meshd.scheduler.services.blob_leases import BlobLeases
 from meshd.scheduler.services.caller import CALLS_MAX, SendMessage, remember
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import TRIAL_WAIT_NS, GuardedServices
+from meshd.scheduler.services.guarded.logs import LeaderLog
 from meshd.scheduler.services.guarded.outcomes import REQUEST_IDS_MAX, SEALED_IDS_MIN
 from meshd.scheduler.services.guarded.record import update_text
+from meshd.scheduler.services.guarded.removals import ServiceRemovals
 from meshd.scheduler.services.replies import (
     abridged,
     committed_reply,
@@ -42,7 +44,7 @@ from meshd.scheduler.services.replies import (
     outcome_reply,
     reported_log,
 )
-from meshd.scheduler.services.service import SERVICE_ROW, LoggedTurn, Service
+from meshd.scheduler.services.service import LOGGED_TURNS_MAX, SERVICE_ROW, LoggedTurn, Service
 from meshd.scheduler.services.status import named, status_of
 from meshd.scheduler.services.unguarded import SERVICES_MAX, Services
 from protocols.bounds import GUARDIANS_MAX, ROW_BYTES_MAX
@@ -76,6 +78,7 @@ class CallServer:
         trust: Trust,
         services: Services,
         guarded: GuardedServices,
+        removals: ServiceRemovals,
         send: SendMessage,
     ) -> None:
         self._me = context.me
@@ -85,10 +88,13 @@ class CallServer:
         self._scheduler = scheduler
         self._services = services
         self._guarded = guarded
+        self._removals = removals
         self._pins = context.pins
         self.leases = BlobLeases(context)
-        self._logs: dict[JobId, deque[LoggedTurn]] = {}
+        self._logs: dict[JobId, LeaderLog] = {}
         """The logs of the services that this node leads or has led."""
+        self._restored: set[JobId] = set()
+        """The services that this node knew before its restart, in which it lost their logs."""
         self._pending: dict[tuple[NodeId, int], tuple[ServiceCall, _Decision]] = {}
         """The calls that wait for a commit, by their caller and number."""
         self._loading: dict[Cid, list[tuple[NodeId, ServiceReply]]] = {}
@@ -98,6 +104,10 @@ class CallServer:
         """Return the services that this node guards or has started."""
         groups = self._guarded.view()
         return [each for each in groups if each.is_guardian or each.definition.origin == self._me]
+
+    def on_started(self) -> None:
+        self._restored = {group.id for group in self._guarded.view()}
+        self._restored.update(map(self.identity, self._services.view()))
 
     def on_call(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         """Answer a call. A refusal holds only for this copy, since another may have been taken."""
@@ -123,8 +133,13 @@ class CallServer:
     def on_change(self, group: ServiceGroup, now: Instant) -> list[Effect]:
         """Answer the calls that a commit has decided, and drop those of a deposed leader."""
         if led := self._guarded.led(group.id):
-            led.log = self._logs.get(group.id, led.log)
-            remember(self._logs, group.id, led.log, SERVICES_MAX)
+            log = self._logs.get(group.id, LeaderLog(led.log))
+            led.log = log.entries
+            remember(self._logs, group.id, log, SERVICES_MAX)
+        if group.id in self._logs:
+            self._logs[group.id].count(
+                group.committed.turn, is_leader=group.raft.has_committed_in_term
+            )
         effects: list[Effect] = []
         for key, (call, decide) in list(self._pending.items()):
             if call.service != group.id:
@@ -235,8 +250,8 @@ class CallServer:
     def _on_logs(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         if self._guarded.find(call.service) is None:
             raise MeshError("no-quorum", "")
-        logs = reported_log(self._logs.get(call.service, ()), self._router)
-        return self._send(source, ServiceReply(call.number, logs=logs), now)
+        log = self._logs.get(call.service, LeaderLog(deque()))
+        return self._send(source, self._log_reply(call, log.entries, log.turns), now)
 
     def _on_ask(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         group = self._guarded_group(call)
@@ -266,11 +281,15 @@ class CallServer:
         return self._guarded.stop(group.id, now)
 
     def _on_discard(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
+        """Delete this node's copy of a service that is removed, or that has lost its majority."""
         group = self._guarded.find(call.service)
-        if group and group.has_quorum(now):
+        if group and group.has_quorum(now) and (call.holders is None or not group.is_stopping):
             raise MeshError("no-quorum", "")
         self._logs.pop(call.service, None)
         effects = self._guarded.discard(call.service, now)
+        if call.holders is not None:
+            known = (*group.guardians, group.definition.origin) if group else ()
+            effects += self._removals.add(call.service, (*call.holders, *known), now)
         return effects + self._send(source, ServiceReply(call.number), now)
 
     def _await_commit(self, source: NodeId, call: ServiceCall, decide: _Decision) -> None:
@@ -307,16 +326,17 @@ class CallServer:
         """Return this node's service without guardians that has a name or an identity."""
         name = address.partition("@")[0]
         service = next((each for each in self._services.view() if each.name == name), None)
-        return service if service and address in (name, self._identity(service)) else None
+        return service if service and address in (name, self.identity(service)) else None
 
-    def _identity(self, service: Service) -> JobId:
+    def identity(self, service: Service) -> JobId:
+        """Return the `NAME@TAG` that tells a service without guardians from its namesakes."""
         return identity_of(JobId(service.name), self._me, service.row.begun_at)
 
     def _unguarded_status(self, service: Service, now: Instant) -> ServiceStatus:
         status = status_of(service, self._router, self._services.passes, now)
         return replace(
             status,
-            group=self._identity(service),
+            group=self.identity(service),
             message=abridged(status.message),
             home=named(self._router, self._me),
         )
@@ -336,8 +356,7 @@ class CallServer:
     def _logs_at_home(
         self, source: NodeId, service: Service, call: ServiceCall, now: Instant
     ) -> list[Effect]:
-        logs = reported_log(service.log, self._router)
-        return self._send(source, ServiceReply(call.number, logs=logs), now)
+        return self._send(source, self._log_reply(call, service.log, service.row.turn), now)
 
     def _ask_at_home(
         self, source: NodeId, service: Service, call: ServiceCall, now: Instant
@@ -369,6 +388,13 @@ class CallServer:
             return [_WRITE_BARRIER, *self._send(source, reply, now)]
         return self._reply(source, call, reply, now)
 
+    def _discard_at_home(
+        self, source: NodeId, service: Service, call: ServiceCall, now: Instant
+    ) -> list[Effect]:
+        if source != self._me or not service.row.stopped:
+            return self._refuse_at_home(source, service, call, now)
+        return self._services.remove(service) + self._send(source, ServiceReply(call.number), now)
+
     def _refuse_at_home(
         self, source: NodeId, service: Service, call: ServiceCall, now: Instant
     ) -> list[Effect]:
@@ -399,6 +425,17 @@ class CallServer:
         reply = ServiceReply(call.number, "blob-missing", f"{message}; {advice}", is_final=False)
         fetches = (BlobWanted(cid, source, FETCH_NS, owner=OwnerKind.DOWNLOAD) for cid in missing)
         return [*fetches, *self._send(source, reply, now)]
+
+    def _log_reply(self, call: ServiceCall, log: Sequence[LoggedTurn], turns: int) -> ServiceReply:
+        """Return the reply with a log that has covered a number of turns, and with its losses."""
+        logs = reported_log(log, self._router)
+        here = self._router.directory.name_of(self._me)
+        loss = ""
+        if len(logs) < len(log) or len(log) == LOGGED_TURNS_MAX:
+            loss = f"{here} reports only its latest {len(logs)} entries"
+        elif call.service in self._restored:
+            loss = f"{here} has restarted, and has lost what it had logged before"
+        return ServiceReply(call.number, logs=logs, logged_turns=turns, log_loss=loss)
 
     def _reply(
         self, node: NodeId, call: ServiceCall, reply: ServiceReply, now: Instant
@@ -436,7 +473,7 @@ _HOME_HANDLERS = {
     "ask": CallServer._ask_at_home,
     "update": CallServer._update_at_home,
     "stop": CallServer._refuse_at_home,
-    "discard": CallServer._refuse_at_home,
+    "discard": CallServer._discard_at_home,
 }
 """The handler of each other verb for a service without guardians."""
 

@@ -27,6 +27,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.core.rows import RowKind, RowPolicy, decode_count
 from meshd.core.storage import DAMAGED
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
@@ -38,11 +39,11 @@ from meshd.scheduler.services.service import SERVICE_ROW as SERVICE_ROW
 from meshd.scheduler.services.service import (
     LocalOutcome,
     ProgramUpdate,
-    TurnFailure,
     check_request,
 )
 from meshd.scheduler.services.service import Service as Service
 from meshd.scheduler.services.service import ServiceRow as ServiceRow
+from meshd.scheduler.services.trials import TurnFailure
 from meshd.scheduler.services.turn_driver import LOOK_AGAIN_NS as LOOK_AGAIN_NS
 from meshd.scheduler.services.turn_driver import TurnDriver
 from protocols.appended import shortened
@@ -61,6 +62,9 @@ A new service then replaces the stopped one that was started first, whose last s
 OUTCOMES_MAX = 2 * REQUESTS_MAX
 """Maximum number of outcomes that a service keeps for its callers. The oldest is dropped first."""
 
+REMOVED_RUNS_ROW = RowKind("service-runs", decode_count, RowPolicy.FACT)
+"""The highest number that a job of any removed service has had."""
+
 
 class Services(TurnDriver[Service]):
     """Manages the services without guardians, whose states only this node stores."""
@@ -68,6 +72,8 @@ class Services(TurnDriver[Service]):
     def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:
         super().__init__(context, scheduler, trust)
         self._services: dict[str, Service] = {}
+        self._removed_runs = 0
+        """The number after which a new service's jobs begin, as hosts may remember earlier ids."""
 
     def view(self) -> tuple[Service, ...]:
         """Return all services, including stopped ones. The caller must not modify them."""
@@ -82,6 +88,16 @@ class Services(TurnDriver[Service]):
         return min(
             (service.look_at for service in services if not service.row.stopped), default=None
         )
+
+    def remove(self, service: Service) -> list[Effect]:
+        """Delete a stopped service and its last state. The caller must return the effects."""
+        del self._services[service.name]
+        self._removed_runs = max(self._removed_runs, service.row.runs)
+        return [
+            *self._release_state(service),
+            Persist(SERVICE_ROW.prefix + service.name, None),
+            Persist(REMOVED_RUNS_ROW.prefix, str(self._removed_runs).encode()),
+        ]
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -117,7 +133,7 @@ class Services(TurnDriver[Service]):
             return [Note("service-exists", {"service": wanted.service})]
         if not self.has_room_for(wanted.service):
             return [Note("services-full", {"service": wanted.service})]
-        runs = known.row.runs if known else 0
+        runs = known.row.runs if known else self._removed_runs
         spec = job_specs.decode(wanted.spec)
         row = ServiceRow(
             spec, wanted.every_ns, now, wanted.turns, runs=runs, user=wanted.user or None
@@ -135,8 +151,7 @@ class Services(TurnDriver[Service]):
             return []
         stopped = (each for each in self._services.values() if each.row.stopped)
         oldest = min(stopped, key=lambda each: (each.row.begun_at, each.name))
-        del self._services[oldest.name]
-        return [*self._release_state(oldest), Persist(SERVICE_ROW.prefix + oldest.name, None)]
+        return self.remove(oldest)
 
     def _stop(self, service: Service, reason: str | None = None) -> list[Effect]:
         """Stop a service and cancel its jobs, but keep its latest state."""
@@ -181,6 +196,7 @@ class Services(TurnDriver[Service]):
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Reload the services after a restart, resume their turns and cancel any standby jobs."""
+        self._removed_runs = REMOVED_RUNS_ROW.read_one(rows) or 0
         effects: list[Effect] = []
         for key, value in rows:
             if key.startswith(SERVICE_ROW.prefix):

@@ -138,6 +138,7 @@ _REQUESTS = {
         "POST /v1/services/{service}/ask",
         "GET /v1/services/{service}/program",
         "POST /v1/services/{service}/stop",
+        "POST /v1/services/{service}/remove",
         "POST /v1/standing/{name}/release",
         "POST /v1/standing/{name}/stop",
         "POST /v1/standing/{name}/remove",

@@ -229,3 +229,46 @@ async def request_to_the_service_of_a_revoked_node(mesh):
     done(await start(mesh))
     mesh.patch(ServiceGroup, "reason", "revoked")
     return await ask(mesh)
+
+
+async def remove(mesh, at="a"):
+    return await mesh.ask(at, CallService("x", "remove"), "/services/x/remove")
+
+
+@row("still-running", "stop it with: meshd service stop x")
+async def removal_of_a_running_service(mesh):
+    done(await start(mesh, guardians=1))
+    return await remove(mesh)
+
+
+@row("bad-request", "remove it at a", "ab")
+async def removal_of_a_service_away_from_its_home(mesh):
+    await start_without_guardians(mesh)
+    done(await call(mesh, "stop"))
+    return await remove(mesh, "b")
+
+
+@row("ambiguous-service", "x@TAG or x@TAG", "abc")
+async def removal_of_one_of_two_stopped_namesakes(mesh):
+    for guardians in (3, 1):
+        done(await start(mesh, guardians=guardians))
+        done(await call(mesh, "stop"))
+    return await remove(mesh)
+
+
+@row("no-quorum", "there may be a later x: no answer from b", "ab")
+async def removal_that_may_mean_a_later_service(mesh):
+    done(await start(mesh, guardians=1))
+    done(await call(mesh, "stop"))
+    mesh.patch("meshd.node.requests.service_search.advertisers_of", lambda *_: [mesh.id_of("b")])
+    mesh.patch(mesh.node("b").service_calls, "handle", lambda *_: [])
+    return await call(mesh, "remove")
+
+
+@row("outcome-unknown", "remove x@TAG again", "abc")
+async def removal_at_a_guardian_that_has_missed_the_stop(mesh):
+    done(await start(mesh))
+    done(await call(mesh, "stop"))
+    mesh.patch(ServiceGroup, "is_stopping", False)
+    mesh.patch("meshd.node.requests.service_removal.SURVEY_S", 0.1)
+    return await remove(mesh)

@@ -1,4 +1,4 @@
-"""Tests that any node can read, ask, update and stop a service."""
+"""Tests that any node can read, ask, update, stop and remove a service."""
 
 from __future__ import annotations
 
@@ -16,9 +16,11 @@ from meshd.core import (
     ShardFinished,
 )
 from meshd.core.operator_requests import StartService
+from meshd.core.requests import RequestCaller
 from meshd.core.service_calls import CallService
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.services import blob_leases, caller, replies
+from meshd.scheduler.services.guarded import removals
 from meshd.scheduler.services.service import LocalOutcome, LoggedTurn
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.codecs import SERVICE_CALLS
@@ -163,6 +165,9 @@ def test_a_far_station_of_a_lattice_follows_an_address_whose_leader_is_lost():
     assert request(world, "Sydney", CallService("x", "stop")).status.is_stopped
     world.run_for(MINUTE)
     assert world.node("London").guarded.view()[0].is_stopped
+    state = call(world, "Sydney", "remove").state
+    world.run_for(MINUTE)
+    assert not holders(world, state) and not world.node("London").guarded.view()
 
 
 def test_only_the_replies_of_asked_nodes_to_the_latest_calls_are_kept(world, monkeypatch):
@@ -384,3 +389,106 @@ def test_the_longest_log_and_message_fit_into_a_reply():
     reply = ServiceReply(1, "", replies.abridged("x" * 2_000), logs=replies.reported_log(log, None))
     data = SERVICE_CALLS.encode(reply)
     assert len(data) < PAYLOAD_BYTES_MAX and SERVICE_CALLS.decode(data).logs[-1].turn == 98
+
+
+def call(world, at, verb, address="x"):
+    return request(world, at, CallService(address, verb))
+
+
+def holders(world, state):
+    """Return the running nodes that hold a state."""
+    nodes = {name: host.node for name, host in world.hosts.items() if host.node}
+    return [name for name, node in nodes.items() if state in node.blobs.holds.owners]
+
+
+def restart(world, name):
+    world.kill(name)
+    world.restart(name)
+    world.run_for(10 * SECOND)
+
+
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_a_removal_frees_the_state_and_the_name_for_good(world, echo, guardians):
+    far = far_node(world, start(world, "a", guardians, ["one"]))
+    state = call(world, "a", "stop").state
+    assert call(world, far, "show").state == state and holders(world, state)
+    assert not call(world, "a", "remove").warnings
+    restart(world, "a")
+    assert not holders(world, state)
+    assert {call(world, name, "show").code for name in NAMES} == {"unknown-service"}
+    assert not any(world.node(name).service_calls.next_deadline() for name in NAMES)
+    start(world, "a", guardians, ["two"])
+    assert say(world, "a", "hi").answer == b"two hi"
+    assert all(each.row.runs > each.row.turn for each in world.node("a").services.view())
+
+
+@pytest.mark.parametrize("missed", ["removal", "stop", "replacement"])
+@pytest.mark.parametrize("index", [0, 1], ids=["leader", "follower"])
+def test_a_guardian_that_was_away_frees_a_removed_service(world, missed, index):
+    started = start(world, "a")
+    away = started.status.guardians[index].name
+    far = far_node(world, started)
+    if missed == "removal":
+        call(world, far, "stop")
+        world.run_for(SECOND)
+    world.partition([away])
+    world.run_for(3 * MINUTE if missed == "replacement" else SECOND)
+    state = call(world, far, "stop", started.address).state
+    warnings = call(world, far, "remove", started.address).warnings
+    assert missed == "replacement" or f"no answer from {away}" in warnings[0]
+    world.destroy(far)
+    for name in sorted(set(NAMES) - {away, far}):
+        restart(world, name)
+    assert holders(world, state) == [away]
+    world.heal()
+    world.run_for(2 * MINUTE)
+    assert not holders(world, state)
+    assert not any(world.node(name).guarded.view() for name in NAMES if name != far)
+
+
+def test_a_removal_spares_namesakes_and_keeps_few_tombstones(world, monkeypatch):
+    monkeypatch.setattr(removals, "REMOVED_SERVICES_MAX", 1)
+    old = start(world, "a").address
+    call(world, "a", "stop")
+    new = start(world, "a").address
+    assert old in call(world, "a", "remove").message
+    call(world, "a", "stop")
+    assert call(world, "a", "remove", new).address == new
+    assert call(world, "a", "state", old).state
+    assert call(world, "a", "remove").address == old
+    assert list(dict(removals.TOMBSTONE_ROW.read(world.host("a").rows.items()))) == [old]
+
+
+def test_another_users_namesake_does_not_hide_a_last_state(world, monkeypatch):
+    def call_as(user):
+        user = RequestCaller(user, is_owner=False, sees_all=False)
+        monkeypatch.setattr(ClientRequest, "caller", user)
+
+    call_as("alice")
+    far_node(world, start(world, "a", 1))
+    hers = call(world, "a", "stop").address
+    call_as("bob")
+    his = start(world, "b").address
+    call_as("alice")
+    assert {call(world, name, "state").address for name in NAMES} == {hers}
+    assert call(world, "a", "remove").address == hers
+    assert call(world, "a", "remove", his).code == "capability-refused"
+
+
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_a_log_says_that_a_restart_has_cut_it(world, echo, guardians):
+    far = far_node(world, start(world, "a", guardians, ["one"]))
+    say(world, "a", "bad")
+    whole = call(world, far, "logs")
+    assert whole.logs and not whole.warnings
+    restart(world, "a")
+    assert "a has restarted" in call(world, far, "logs").warnings[0]
+
+
+def test_a_log_says_that_it_is_full_or_lacks_the_turns_of_a_leader(world):
+    group = start(world, "a").status.group
+    node = world.node("a")
+    node.guarded.led(group).log.extend([LoggedTurn(1, 0, None, "turn", 0, "", "", "x")] * 65)
+    assert "only its latest 64" in call(world, "b", "logs").warnings[0]
+    node.service_calls.server._logs.clear()
+    assert "with 1 of 1 turns, is gone" in call(world, "b", "logs").warnings[0]

@@ -38,7 +38,9 @@ class DiskPart(msgspec.Struct):
     advice: str
     """The command or setting that frees the space; empty if there is none."""
     held_by: str = ""
-    """The first owner of programs and inputs, as in "service count"; empty for the other kinds."""
+    """The first owner of programs and inputs, as in "service count", or the stopped service whose
+    state this is; otherwise empty.
+    """
 
 
 class DiskUsage(msgspec.Struct):

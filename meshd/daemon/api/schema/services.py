@@ -167,7 +167,7 @@ class ServiceDetail(ServiceSummary, kw_only=True):
 class AskServiceRequest(Request, frozen=True):
     """A request for a service to process in its next turn."""
 
-    text: Annotated[str, Meta(max_length=TEXT_MAX)]
+    text: Annotated[str, Meta(extra_json_schema={"maxLength": TEXT_MAX})]
     """The request, which is passed to the program as its last argument."""
     wait_s: float = 30.0
     """Maximum time to wait for the turn. A request that times out may still be processed later."""

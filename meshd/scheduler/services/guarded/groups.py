@@ -58,6 +58,8 @@ class ServiceGroups:
 
     Args:
         on_step: Is called after each input to a group whose service is known, and adds effects.
+        on_unknown: Is called with the identity and the sender of a message about an unknown
+            service. If it returns effects, they replace the handling of that message.
     """
 
     def __init__(
@@ -66,12 +68,14 @@ class ServiceGroups:
         scheduler: Scheduler,
         ownership: Ownership,
         on_step: Callable[[ServiceGroup, Instant], list[Effect]],
+        on_unknown: Callable[[JobId, NodeId, Instant], list[Effect]],
     ) -> None:
         me = self._me = context.me
         self._context = context
         self._scheduler = scheduler
         self._ownership = ownership
         self._on_step = on_step
+        self._on_unknown = on_unknown
         self.recruitment = Recruitment(me, context.router, scheduler.loads, ownership)
         lifetime_ns = context.pace.stretch(MESSAGE_LIFETIME_NS)
         self._messenger = Messenger(
@@ -148,6 +152,8 @@ class ServiceGroups:
             return [refusal(source, error)]
         effects: list[Effect] = []
         group = self.by_id.get(message.job)
+        if group is None and (answer := self._on_unknown(message.job, source, now)):
+            return answer
         if isinstance(message, AppendRows):
             if not ((group and group.pointer and group.is_guardian) or self._may_join(source)):
                 return []  # The leader invites another node in place of a silent one.

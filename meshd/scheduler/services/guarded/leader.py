@@ -54,9 +54,9 @@ from meshd.scheduler.services.service import (
     ProgramUpdate,
     Service,
     ServiceRow,
-    TurnFailure,
     check_request,
 )
+from meshd.scheduler.services.trials import TurnFailure
 from meshd.scheduler.services.turn_driver import LOOK_AGAIN_NS, TurnDriver
 from meshd.scheduler.services.unguarded import SERVICES_MAX
 from protocols.bounds import COUNT_MAX, ROW_BYTES_MAX, TEXT_MAX
@@ -105,14 +105,18 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
     Attributes:
         on_change: Is called when a group has committed a state or its end, has a new leader or
             new members, or has been restored or evicted. It adds effects.
+        on_unknown: May answer a message about an unknown service, as `ServiceGroups` describes.
     """
 
     def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:
         super().__init__(context, scheduler, trust)
         self._ownership = Ownership(context.me, trust)
-        self._groups = ServiceGroups(context, scheduler, self._ownership, self._on_step)
+        self._groups = ServiceGroups(
+            context, scheduler, self._ownership, self._on_step, lambda *args: self.on_unknown(*args)
+        )
         self._led: dict[JobId, LedService] = {}
         self.on_change: Callable[[ServiceGroup, Instant], list[Effect]] = lambda group, now: []
+        self.on_unknown: Callable[[JobId, NodeId, Instant], list[Effect]] = lambda *_: []
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -227,8 +231,8 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         return self._stop(self._leading(group, now), "", now)
 
     def discard(self, group: JobId, now: Instant) -> list[Effect]:
-        """Forget a service whose majority is lost for good. It goes on if a majority is left."""
-        known = self.find(group)
+        """Delete this node's copy of a service. A running one goes on if a majority is left."""
+        known = self._groups.by_id.get(group)
         return [] if known is None else self._groups.forget(known, now)
 
     def learn(
@@ -269,7 +273,8 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         spec = job_specs.decode(wanted.spec)
         schedule = (wanted.every_ns, now, wanted.turns)
         owners = (wanted.user or None, self._me, self._ownership.owner(self._me))
-        guardians = (wanted.guardians, self._router.geometry.has_orbits)
+        in_orbit = self._groups.recruitment.belongs_in_orbit(spec, wanted.guardians or 0, now)
+        guardians = (wanted.guardians, in_orbit)
         try:
             return _read_back((wanted.service, spec, *schedule, *owners, *guardians))
         except UNREADABLE as error:

@@ -74,7 +74,7 @@ class ServiceDefinition(msgspec.Struct, frozen=True, array_like=True):
     """The operator that owns the service, or None unless several operators share the mesh."""
     guardians: Literal[3, 5, 7]
     in_orbit: bool
-    """Whether only satellites are invited as guardians. It is False in a mesh without orbits."""
+    """Whether only satellites are invited as guardians, as decided at the start."""
     version: Count = 1
     """The number of the program in `spec`, which grows with each update."""
 
