@@ -66,3 +66,19 @@ def test_the_nodes_to_which_a_service_is_confined_are_preferred_to_nearer_ones()
     scenario = {"members": list("abcde"), "cables": cables, "duration": "1min"}
     with Simulation(scenario, allow_commands=True) as mesh:
         assert set(start(mesh, "a", "d", "e")["guardians"]) == set("ade")
+
+
+def test_a_passing_node_completes_a_group_under_a_contact_plan_without_orbits():
+    scenario = {
+        "members": list("abc"),
+        "cables": [{"between": ["a", "b"]}],
+        "contacts": [
+            {"between": ["a", "c"], "from": "0s", "to": "5s"},
+            {"between": ["a", "c"], "from": "60s", "to": "120s"},
+        ],
+        "duration": "1h",
+    }
+    with Simulation(scenario, allow_commands=True) as mesh:
+        assert not warns_of_majority(start(mesh, "b"))
+        mesh.run_for("3min")
+        assert int(mesh.client("a").ask_service("count", "add")["text"]) == 1

@@ -12,13 +12,13 @@ from protocols.types import Instant
 def quorum_warnings(router: Router, group: ServiceGroup, now: Instant) -> list[str]:
     """Return a warning if no majority of a new service's guardians stays in contact.
 
-    A group that is still forming is judged only in a fleet without lasers. It has by then invited
+    A group that is still forming is judged too, unless it belongs in orbit. It has by then invited
     the nodes that stay in contact, and the rest will come from passes.
     """
-    if router.plan_end is None or (router.has_lasers and not group.is_formed):
+    definition = group.definition
+    if router.plan_end is None or (definition.in_orbit and not group.is_formed):
         return []
     nodes = sorted(group.guardians if group.is_formed else (group.raft.me, *group.raft.others))
-    definition = group.definition
     majority = definition.guardians // 2 + 1
     until = contact_horizon(router, now)
     if any(len(steady_guardians(router, each, nodes, until, now)) >= majority for each in nodes):

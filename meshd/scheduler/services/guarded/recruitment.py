@@ -19,7 +19,6 @@ from meshd.scheduler.replication.admission import is_forming
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.record import ServiceDefinition
 from protocols import abilities
-from protocols.bounds import GUARDIANS_MAX
 from protocols.features import guardian_features
 from protocols.jobspec import JobSpec
 from protocols.types import Instant, NodeId
@@ -70,8 +69,9 @@ class Recruitment:
         """Return the best nodes to invite, except for those in `taken`.
 
         A station is about to hand over a service that belongs in orbit, so its candidates need to
-        stay in contact with each other instead of with it. Unlike a job, a service cannot begin
-        with fewer guardians, so without lasers any node in reach may complete a new group.
+        stay in contact with each other instead of with it. Any other service prefers nodes that
+        stay for the whole plan. Unlike a job, it cannot begin with fewer guardians, so any node in
+        reach may complete its first group.
         """
         router = self._router
         definition = group.definition
@@ -85,17 +85,21 @@ class Recruitment:
             ]
 
         until = contact_horizon(router, now)
-        if definition.in_orbit:
-            until = min(until, now + AHEAD_MAX_NS)
+        soon = min(until, now + AHEAD_MAX_NS)
         is_grounded = self.is_grounded(definition, self._me)
-        able = reachable_until(now if is_grounded else until)
+        able = reachable_until(now if is_grounded else soon)
         hub = able[0] if able and is_grounded else self._me
-        steady = steady_guardians(router, hub, able, until, now)
-        if group.is_formed or router.has_lasers:
+        steady = steady_guardians(router, hub, able, soon, now)
+        if definition.in_orbit:
+            return steady
+        if steady and until > soon:
+            lasting = steady_guardians(router, hub, reachable_until(until), until, now)
+            steady = [*lasting, *(node for node in steady if node not in lasting)]
+        if group.is_formed:
             return steady
         passing = [node for node in reachable_until(now) if node not in steady]
         passing.sort(key=lambda node: router.directory.satellite(node) is not None)
-        return [*steady, *passing][:GUARDIANS_MAX]
+        return [*steady, *passing]
 
     def should_leave(self, group: ServiceGroup, node: NodeId, now: Instant) -> bool:
         """Return whether a member should give up its role: it retires, is full or is a station.
