@@ -10,7 +10,7 @@ from meshd.routing.tolerances import Tolerance
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.lease_deadline import LeaseDeadlines
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
-from meshd.scheduler.jobs.guardian import replicator
+from meshd.scheduler.jobs.guardian import guardian_needs
 from meshd.scheduler.jobs.holder.renewals import Renewals
 from meshd.scheduler.placement import gaps, replicas
 from meshd.scheduler.placement.gaps import Gaps
@@ -80,7 +80,10 @@ def election_in_gap(original):
 
 @together_with(replicas, "STEADY", Tolerance(24 * HOUR))
 @mutant(
-    "a job is guarded by nodes behind gaps of hours", replicator, "stays_in_contact", among=FLEETS
+    "a job is guarded by nodes behind gaps of hours",
+    guardian_needs,
+    "stays_in_contact",
+    among=FLEETS,
 )
 def guardians_behind_gaps(original):
     return lambda router, me, node, ends_at, now: True
