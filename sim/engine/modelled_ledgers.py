@@ -4,7 +4,8 @@ A modelled turn outputs a hash of the previous state and of its requests, so the
 chain. `ModelledLedgers` remembers what each hash was made of, and so can read any state as the list
 of the requests that led to it, whatever the nodes believe.
 
-The text of a request is its id. A second word names the `ProgramFault` that the request causes.
+The text of a request is its id. A second word names the `ProgramFault` that the request causes,
+or is "kill" if its program is killed from outside once.
 """
 
 from __future__ import annotations
@@ -43,6 +44,16 @@ class ModelledLedgers:
         """The programs of all modelled services, by their blobs."""
         self._turns: dict[Cid, _Turn] = {}
         """The turn that has computed each state."""
+        self._killed: set[str] = set()
+        """The texts of the requests whose program has already been killed."""
+
+    def take_kill(self, shard: RunShard) -> bool:
+        """Return whether a run is killed from outside, which each request causes at most once."""
+        if "kill" not in self.faults_of(shard):
+            return False
+        due = {text for text in shard.command if text.endswith(" kill")} - self._killed
+        self._killed |= due
+        return bool(due)
 
     def faults_of(self, shard: RunShard) -> set[str]:
         """Return the faults that a run has because of a service's program or its requests."""

@@ -11,7 +11,7 @@ These kinds of seeds are special:
 
 - One in 16: a lattice.
 - One in 16 (`--passes`): a fleet of up to three satellites without lasers, with orbits of 35 to 240
-  minutes.
+  minutes. Some with a fixed sky also run a service.
 - One fleet in three (`--versions`): up to five versions of the sky, with faults around their
   publication.
 - Three fleets in four, and one other mesh in eight (`--truth`): wrong passes or clocks, but never a
@@ -60,6 +60,7 @@ from sim.fuzz.applications import application_actions
 from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED, with_backfill, with_cluster
+from sim.fuzz.fleet_services import with_fleet_service
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.ledger_programs import with_programs
 from sim.fuzz.ledgers import LEDGER_SEEDS, ledger_scenario
@@ -172,7 +173,10 @@ def _generate_without_removal(seed: int) -> GeneratedScenario:
         fleet: PassScenario | SkyUpdateScenario = PassScenario(rng, own_errors)
         if _has_versions(seed):
             fleet = SkyUpdateScenario(random_stream(seed, "sky updates"), own_errors)
-        return GeneratedScenario(seed, fleet.draw(f"swarm-{seed}"), "passes", fleet.faults)
+        scenario = fleet.draw(f"swarm-{seed}")
+        if isinstance(fleet, PassScenario):
+            scenario = with_fleet_service(random_stream(seed, "services"), scenario, fleet.stations)
+        return GeneratedScenario(seed, scenario, "passes", fleet.faults)
     mesh = _generate_mesh_scenario(seed)
     if seed % CLUSTER_FIRST_SEED >= RESTORES_FIRST_SEED:
         restored = with_restore(random_stream(seed, "restores"), mesh.scenario, mesh.faults)

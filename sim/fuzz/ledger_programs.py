@@ -47,6 +47,7 @@ def with_programs(rng: Random, scenario: Scenario) -> Scenario:
     if rng.random() < 0.5:  # An early update has to outlive most changes of leader.
         at = format_seconds(STARTED_S + rng.uniform(0, 3))
         actions.append(UpdateServiceAction(source=serve.source, at=at, answers=bool(serve.answers)))
+    actions += _kills(rng, actions)
     return replace(scenario, timeline=(serve, *actions))
 
 
@@ -59,6 +60,17 @@ def _bad_requests(rng: Random, asks: list[AskServiceAction], sources: list[str])
         again = replace(bad, source=rng.choice(sources), at=rng.choice(asks).at)
         actions += [good, bad, good, again]
     return actions
+
+
+def _kills(rng: Random, actions: list[Action]) -> list[Action]:
+    """Generate valid requests whose program is killed once, alone or in a batch with others."""
+    asks = [each for each in actions if isinstance(each, AskServiceAction)]
+    kills: list[Action] = []
+    for number, ask in enumerate(rng.sample(asks, rng.choice((0, 0, 1, 3)))):
+        at = rng.choice((ask.at, format_seconds(rng.uniform(STARTED_S, FAULTS_END_S))))
+        request = ask.id and f"killed{number}"
+        kills.append(replace(ask, id=request, at=at, count=UNSET, causes="kill", wait="30s"))
+    return kills
 
 
 def _updates(rng: Random, asks: list[AskServiceAction], sources: list[str]) -> list[Action]:

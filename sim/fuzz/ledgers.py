@@ -34,6 +34,7 @@ LEDGER_SOMETIMES = (
     "a request to a service had an unknown outcome",
     "a service rejected a request",
     "a service rejected an update",
+    "the program of a service was killed",
     "an updated program took a turn",
     "a sealed id was repeated",
 )

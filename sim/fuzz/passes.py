@@ -43,9 +43,9 @@ class PassScenario:
     def __init__(self, rng: Random, errors: Random | None = None) -> None:
         self._rng = rng
         self._errors = errors
-        self._stations = tuple(f"g{k}" for k in range(rng.choice((1, 1, 1, 2, 3, 3))))
+        self.stations = tuple(f"g{k}" for k in range(rng.choice((1, 1, 1, 2, 3, 3))))
         # Stations that are linked gossip all the time, so their runs are kept shorter.
-        self._orbit_s = 60 * rng.choice((95, 130, 240) if len(self._stations) == 1 else (35, 65))
+        self._orbit_s = 60 * rng.choice((95, 130, 240) if len(self.stations) == 1 else (35, 65))
         self._satellites = tuple(f"s{k}" for k in range(rng.randint(1, 3)))
         self._passes: dict[str, list[tuple[str, float, float]]] = {}
         """The (station, begin, finish) of each satellite's passes, in seconds after the start."""
@@ -72,11 +72,11 @@ class PassScenario:
         scenario = Scenario(
             name=name,
             question="Does every invariant hold across gaps of hours?",
-            method=f"{len(self._satellites)} x satellite, {len(self._stations)} x station.",
+            method=f"{len(self._satellites)} x satellite, {len(self.stations)} x station.",
             expectation="No invariant breaks, and every job is completed by its deadline.",
             duration=f"{end_s}s",
-            members=(*self._stations, *self._satellites),
-            cables=(Cable(("g0", "g1"), "20ms"),) if len(self._stations) > 1 else (),
+            members=(*self.stations, *self._satellites),
+            cables=(Cable(("g0", "g1"), "20ms"),) if len(self.stations) > 1 else (),
             contacts=self._contacts(end_s + self._orbit_s),
             node=node,
             jobs=jobs,
@@ -108,7 +108,7 @@ class PassScenario:
         # An executor that finds no worker polls for one, which would take minutes to simulate.
         has_calls = any(isinstance(action, MapCalls) for action in scenario.timeline)
         is_drained = rng.random() < 0.5 and not has_calls
-        drains = (Drain(nodes=self._stations, at="5s"),) if is_drained else ()
+        drains = (Drain(nodes=self.stations, at="5s"),) if is_drained else ()
         return replace(scenario, truth=truth, jobs=jobs, timeline=(*scenario.timeline, *drains))
 
     def _with_returning_holder(self, scenario: Scenario, end_s: int) -> Scenario:
@@ -130,7 +130,7 @@ class PassScenario:
             drain = replace(drain, lasting=format_seconds(back_s - 10 - work_s * 5 / 6))
         at = format_seconds(finish + 1)
         lasting = format_seconds(3 * self._orbit_s - finish - 2)
-        cuts = [Cut(between=(each, sat), at=at, lasting=lasting) for each in self._stations]
+        cuts = [Cut(between=(each, sat), at=at, lasting=lasting) for each in self.stations]
         self.faults = Counter({"pointing loss": len(cuts)})
         busy_s = ERROR_ORBITS * self._orbit_s
         liveness = Liveness(f"{busy_s}s", f"{end_s - busy_s}s")
@@ -143,7 +143,7 @@ class PassScenario:
             for sat, passes in self._passes.items()
             for station, begin, finish in passes
         ]
-        starts = range(0, until_s, HANDOVER_EVERY_S) if "g2" in self._stations else ()
+        starts = range(0, until_s, HANDOVER_EVERY_S) if "g2" in self.stations else ()
         windows += [(("g1", "g2"), at, at + HANDOVER_EVERY_S - HANDOVER_S) for at in starts]
         return tuple(
             ContactWindow(ends, format_seconds(begin), format_seconds(finish))
@@ -158,9 +158,9 @@ class PassScenario:
         for begin in range(first_s, until_s, self._orbit_s):
             length_s = rng.choice(PASS_LENGTHS_S) * rng.uniform(0.02, 1.0)
             length_s /= 20 if length_s < 1 else 1  # It ends while the dial is under way.
-            passes.append((rng.choice(self._stations), float(begin), begin + length_s))
+            passes.append((rng.choice(self.stations), float(begin), begin + length_s))
             if length_s < 30:
-                passes.append((rng.choice(self._stations), begin + 700.0, begin + 800.0))
+                passes.append((rng.choice(self.stations), begin + 700.0, begin + 800.0))
         return passes
 
     def _job(self, number: int, shards: int, estimate_s: int, due_s: int) -> Submit:
@@ -169,7 +169,7 @@ class PassScenario:
         finish = self._passes[rng.choice(self._satellites)][0][2]
         at_s = max(10.0, rng.choice((rng.uniform(0, self._orbit_s), finish - rng.uniform(0, 0.2))))
         source, sink = (
-            rng.choice(self._satellites if rng.random() < 0.2 else self._stations) for _ in range(2)
+            rng.choice(self._satellites if rng.random() < 0.2 else self.stations) for _ in range(2)
         )
         return Submit(
             source=source,

@@ -10,6 +10,7 @@ from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import GuardedServices
 from meshd.scheduler.services.guarded.outcomes import OutcomeWindow
 from meshd.scheduler.services.guarded.record import DEFINITION_KEY, ServiceState, read_definition
+from meshd.scheduler.services.trials import Blame
 from meshd.scheduler.services.unguarded import Services
 from sim.fuzz.ledgers import LEDGER_SEEDS
 from sim.scenario.actions import UpdateServiceAction
@@ -78,3 +79,11 @@ def update_lost_with_its_leader(original):
 @mutant("a guardian stores an update without its files", groups, "blobs_in", among=UPDATED_LEDGERS)
 def update_without_its_files(original):
     return lambda rows: original(rows)[:1]
+
+
+@mutant("a kill from outside rejects a request", Blame, "on_turn_failed", among=LEDGERS)
+def kill_taken_for_a_verdict(original):
+    def on_turn_failed(self, node, failure, requests):
+        return original(self, node, failure._replace(message=""), requests)
+
+    return on_turn_failed

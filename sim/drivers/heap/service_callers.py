@@ -109,7 +109,8 @@ class ServiceCallers:
         blobs = {}
         match action:
             case AskServiceAction():
-                value = AppendToService(name, action.id or call, bad=bool(action.causes))
+                is_bad = action.causes not in (UNSET, "kill")
+                value = AppendToService(name, action.id or call, bad=is_bad)
                 text = f"{value.id} {action.causes}" if action.causes else value.id
                 body = replace(body, verb="ask", id=value.id, text=text, is_anonymous=not action.id)
             case UpdateServiceAction():

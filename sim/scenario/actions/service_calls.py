@@ -34,8 +34,11 @@ class AskServiceAction(ServiceAction, frozen=True, kw_only=True, tag="ask-servic
     """Makes the request idempotent, also at another node. This needs guardians."""
     count: Annotated[int, Meta(ge=1, le=1_000)] | UnsetType = UNSET
     """Number of requests to send at once. Their ids are `id` followed by `-1`, `-2` and so on."""
-    causes: ProgramFault | UnsetType = UNSET
-    """Makes each turn with this request end with an error, hang, or write one answer too many."""
+    causes: Literal[ProgramFault, "kill"] | UnsetType = UNSET
+    """Makes each turn with this request end with an error, hang, or write one answer too many.
+
+    With `kill`, the request is valid, but its program is killed from outside once.
+    """
 
 
 class UpdateServiceAction(ServiceAction, frozen=True, kw_only=True, tag="update-service"):

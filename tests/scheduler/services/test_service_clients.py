@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from sim.fuzz.generator import generate_scenario
 from sim.fuzz.ledgers import LEDGER_SEEDS
 from sim.fuzz.seed_run import run_seed
+from sim.scenario.actions import Serve
 from sim.scenario.errors import ScenarioError
 from tests.sim.script_bodies import run
 
@@ -39,6 +41,19 @@ def test_any_node_asks_shows_and_stops_a_ledger(tmp_path):
         await mesh.do("destroy", nodes="*")
     """
     assert run(tmp_path, body, **TRIANGLE).counters["service_turns"] == 3
+
+
+@pytest.mark.long
+def test_a_request_whose_program_is_killed_is_applied_once(tmp_path):
+    body = """
+        await mesh.run_until(4)
+        call = await mesh.do("ask-service", source="b", id="x", causes="kill")
+        await mesh.run_for(1)
+        answer = await mesh.answer(call)
+        assert (answer.code, answer.entries) == ("ok", ("x",))
+        assert answer.answered_s > 4.3  # The killed turn, its trial and the retry take 0.1 s each.
+    """
+    run(tmp_path, body, **TRIANGLE)
 
 
 @pytest.mark.long
@@ -77,3 +92,11 @@ def test_a_seed_with_a_ledger_keeps_every_promise(seed):
     result = run_seed(seed)
     assert result.details == ""
     assert "lost-service" not in result.waivers
+
+
+@pytest.mark.long
+def test_the_swarm_runs_a_service_in_a_fleet_without_lasers():
+    drawn = generate_scenario(190)
+    assert drawn.shape == "passes"
+    assert any(isinstance(action, Serve) for action in drawn.scenario.timeline)
+    assert run_seed(drawn.seed).details == ""
