@@ -11,20 +11,11 @@ import pytest
 
 from meshd.client import Job
 from protocols.errors import MeshError
-from tests.cli.conftest import WITHIN_S, meshd
-from tests.patience import until
+from tests.cli.conftest import meshd
 from tests.released.mixed_mesh import MixedMesh
+from tests.released.mixed_services import ECHO, TENFOLD, ask, move, start
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
-
-COUNTER = ("sh", "-c", "read n; echo $((n + $#))", "counter")
-"""A program that counts its requests, and so would show one that is applied twice."""
-
-TENFOLD = ("sh", "-c", "read n; echo $((n + 10 * $#))", "tenfold")
-"""The update of `COUNTER`."""
-
-ECHO = ("sh", "-c", 'cat; for each; do echo "$each" >>"$MESHD_ANSWERS"; done', "echo")
-"""A program that answers each request with its text."""
 
 
 @pytest.fixture
@@ -33,28 +24,6 @@ def mesh(tmp_path: Path) -> Iterator[MixedMesh]:
         yield mesh
         for fault in ("unknown-message", "bad-message", "Traceback"):
             assert fault not in mesh.logs()
-
-
-def move(mesh: MixedMesh, names: str, *, released: bool) -> None:
-    """Start or restart some nodes with a release, one after another, each linked to all others."""
-    for name in names:
-        others = [] if name in mesh.facts else list(mesh.facts)
-        mesh.start(name, "--allow-command", "--slots", "2", released=released)
-        for other in others:
-            mesh[name].connect(mesh.address(other))
-        until(lambda: all(working(mesh, each) == len(mesh.facts) for each in mesh.facts), WITHIN_S)
-
-
-def working(mesh: MixedMesh, at: str) -> int:
-    return sum(bool(node["reachable"] and node["slots"]) for node in mesh[at].nodes())
-
-
-def start(mesh: MixedMesh, service: str, guardians: int = 3, command=COUNTER, **keys) -> None:
-    mesh["a"].start_service(service, Job(command=command, **keys), every_s=600, guardians=guardians)
-
-
-def ask(mesh: MixedMesh, service: str, id: str | None = None, at: str = "a") -> str:
-    return mesh[at].ask_service(service, "x", id=id, wait_s=WITHIN_S)["text"].strip()
 
 
 def flood(mesh: MixedMesh, service: str, count: int) -> None:
