@@ -1,0 +1,88 @@
+"""The rows of the requests about resident programs."""
+
+from msgspec import msgpack
+
+from meshd.core.residents import RemoveResident, StartResident, StopResident
+from meshd.node.requests import residents
+from meshd.scheduler.residents import origin
+from protocols.jobspec import JobSpec, ResidentSpec, ShardSpec
+from tests.node.requests.job_calls import submit
+from tests.node.requests.job_rows import FULL_DISK
+from tests.node.requests.request_table import done, row
+
+SPEC = JobSpec("x", "command", (ShardSpec(command=("sleep", "50")),), resident=ResidentSpec())
+
+
+async def start(mesh, name="x", *, at="a", on="a", updates=False):
+    body = StartResident(name, msgpack.encode(SPEC), (mesh.id_of(on),), (on,), updates)
+    if updates:
+        return await mesh.ask(at, body, f"/residents/{name}/update", {"spec": SPEC, "nodes": [on]})
+    return await mesh.ask(at, body, "/residents", {"name": name, "spec": SPEC, "nodes": [on]})
+
+
+async def start_from_b(mesh):
+    done(await start(mesh, at="b"))
+    await mesh.until(lambda: list(mesh.node("a").residents.member.installed()))
+
+
+@row("bad-job", "only a resident program can have")
+async def job_that_is_resident(mesh):
+    return await submit(mesh, resident=ResidentSpec())
+
+
+@row("disk-full", "no room")
+async def resident_on_a_full_disk(mesh):
+    mesh.assume(store_refusal=FULL_DISK)
+    return await start(mesh)
+
+
+@row("bad-job", "runs on 1 to 0 nodes")
+async def resident_on_too_many_nodes(mesh):
+    mesh.patch(residents, "NODES_MAX", 0)
+    return await start(mesh)
+
+
+@row("no-candidates", "b cannot run this resident program", "ab", b={"allow_command": False})
+async def resident_on_a_node_without_commands(mesh):
+    return await start(mesh, on="b")
+
+
+@row("resident-exists", "meshd resident update x")
+async def resident_that_exists(mesh):
+    done(await start(mesh))
+    return await start(mesh)
+
+
+@row("resident-exists", "this node runs x for another node", "ab")
+async def resident_with_a_namesake_from_another_node(mesh):
+    await start_from_b(mesh)
+    return await start(mesh)
+
+
+@row("resident-full", "meshd resident rm NAME")
+async def too_many_residents_of_one_origin(mesh):
+    mesh.patch(origin, "PROGRAMS_MAX", 0)
+    return await start(mesh)
+
+
+@row("resident-full", "meshd resident stop NAME")
+async def too_many_residents_on_one_node(mesh):
+    mesh.patch(residents, "RESIDENTS_MAX", 0)
+    return await start(mesh)
+
+
+@row("unknown-resident", "x was started by b; update it there", "ab")
+async def update_of_a_resident_from_another_node(mesh):
+    await start_from_b(mesh)
+    return await start(mesh, updates=True)
+
+
+@row("unknown-resident", "this node has no copy")
+async def local_stop_without_a_copy(mesh):
+    return await mesh.ask("a", StopResident("x", True), "/residents/x/stop", {"here": True})
+
+
+@row("not-finished", "stop it first")
+async def removal_of_a_running_resident(mesh):
+    done(await start(mesh))
+    return await mesh.ask("a", RemoveResident("x"), "/residents/x/remove", {})
