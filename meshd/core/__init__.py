@@ -103,7 +103,7 @@ from meshd.core.holds import BlobsHeld, HoldsChanged, RunReleased
 from meshd.core.holds import OwnerKind as OwnerKind
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.renewals import RenewalOffered, RenewalWanted
-from meshd.core.requests import RequestAnswered, RequestMade
+from meshd.core.requests import RequestAbandoned, RequestAnswered, RequestMade
 from meshd.core.residents import (
     DeleteResidentFolder,
     EndResident,
@@ -176,6 +176,7 @@ Event: TypeAlias = (
     | LetterPosted
     | LetterTaken
     | RequestMade
+    | RequestAbandoned
     | JobSubmitted
     | JobCancelled
     | JobForgotten

@@ -12,6 +12,7 @@ from meshd.core.job_requests import JobRequest
 from meshd.core.operator_requests import OperatorRequest
 from meshd.core.service_calls import CallService
 from meshd.core.started_services import ListStartedServices
+from protocols.errors import InputError
 from protocols.types import Cid
 
 UserRequest: TypeAlias = JobRequest | OperatorRequest | CallService | ListStartedServices
@@ -75,6 +76,16 @@ class RequestMade:
 
 
 @dataclass(frozen=True, slots=True)
+class RequestAbandoned:
+    """The caller of the `RequestMade` with the same id has hung up.
+
+    A change that the request has not begun yet is refused. One that it has begun goes on.
+    """
+
+    id: int
+
+
+@dataclass(frozen=True, slots=True)
 class RequestAnswered:
     """The answer to the `RequestMade` with the same id.
 
@@ -84,3 +95,8 @@ class RequestAnswered:
 
     id: int
     outcome: RequestResult | RequestRefusal
+
+
+def abandoned_error() -> InputError:
+    """Return the refusal of a request whose caller has hung up."""
+    return InputError("client-gone", "the client disconnected before its request was begun")

@@ -48,6 +48,7 @@ from meshd.core import (
     ReadRows,
     ReadTails,
     ReportJob,
+    RequestAbandoned,
     RequestAnswered,
     RequestMade,
     RowsRead,
@@ -68,6 +69,7 @@ from meshd.core.ports import BlobPort, ClockPort, LinkPort, StoreBlocked, StoreP
 from meshd.core.requests import HEALTHY_HOST, NODE_OWNER, HostFacts, RequestCaller, UserRequest
 from meshd.core.storage import DAMAGED
 from meshd.daemon.accounting import Accounting, current_submitter
+from meshd.daemon.api.hang_ups import check_client, is_abandoned, may_be_abandoned
 from meshd.daemon.delayed_acks import DelayedAcks
 from meshd.host.adapters.threads import run_in_thread
 from meshd.network.blobs.blobs import reported_blobs
@@ -105,6 +107,9 @@ RETRY_COMMIT_S = 0.5
 
 STORE_TIMEOUT_S = 15.0
 """Time for which a request waits for a blocked store before it fails with "not-stored"."""
+
+HANG_UP_POLL_S = 0.25
+"""Interval at which the client of a change that waits inside the node is checked for a hang-up."""
 
 UNCOMMITTED_BYTES_MAX = 64 << 20
 """Total size of the effects waiting for a commit at which links stop being read.
@@ -314,17 +319,27 @@ class Driver:
     ) -> RequestResult | RequestRefusal:
         """Post a user's request and return the node's answer. This can fail as `submit` does.
 
-        The request is posted before any other task runs. Cancelling the call does not withdraw it.
+        The request is posted before any other task runs. Cancelling the call does not withdraw it,
+        but it fails with "client-gone" if its HTTP client hangs up before its change has begun.
         """
+        check_client()
         key = self._posted
         self._askers[key], answers = trio.open_memory_channel[RequestResult | RequestRefusal](1)
         self.accounting.requesters[key] = current_submitter.get()
         self.post(RequestMade(key, body, caller, facts))
-        outcome = None
-        while outcome is None:
-            with trio.move_on_after(STORE_TIMEOUT_S) as timeout:
+        is_watched = may_be_abandoned()
+        check_store_at = trio.current_time() + STORE_TIMEOUT_S
+        while True:
+            poll_at = trio.current_time() + HANG_UP_POLL_S if is_watched else math.inf
+            with trio.move_on_at(min(poll_at, check_store_at)) as timeout:
                 outcome = await answers.receive()
-            if timeout.cancelled_caught:
+            if not timeout.cancelled_caught:
+                break
+            if is_watched and is_abandoned():
+                is_watched = False
+                self.post(RequestAbandoned(key))
+            if check_store_at <= poll_at:
+                check_store_at = trio.current_time() + STORE_TIMEOUT_S
                 self._check_stored()
         # A timeout says too little if a blocked store has held back what the request changed.
         if isinstance(outcome, RequestResult) or outcome.code in _UNDECIDED:
@@ -457,6 +472,10 @@ class Driver:
         """
         self._paused = still
         self._wakeup.unpark()
+
+    async def wait_until_resumed(self) -> None:
+        """Wait while a simulated fault pauses the node, as any task of a frozen process would."""
+        await self.wait_until(lambda: not self._paused)
 
     def _turn(self) -> None:
         """Handle due timers and queued events, stopping after `EVENTS_PER_TURN` of them."""

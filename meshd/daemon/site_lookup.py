@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from meshd.core import PayloadArrived, PayloadLost, PayloadOffered
+from meshd.daemon.api.hang_ups import check_client
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.node_names import FarSite
@@ -52,6 +53,7 @@ class SiteLookup:
                     raise
                 asked.add(far.site)
                 await self.look_up(far.site)
+                check_client()
 
     async def look_up(self, site: int) -> None:
         """Ping a site and wait for the reply.

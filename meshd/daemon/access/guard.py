@@ -33,6 +33,7 @@ from meshd.daemon.access.rules import MANAGE, AccessRule, Subject, rule_of
 from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.auth import Capability
+from meshd.daemon.api.hang_ups import check_client, may_be_abandoned
 from meshd.daemon.api.http import parse_json
 from meshd.daemon.api.routes import Handler, Operation
 from meshd.daemon.context import DaemonContext
@@ -119,6 +120,8 @@ class AccessGuard:
         describe = None if operation.starts is None else bind(operation.starts)
 
         async def guarded(**arguments: Any) -> Any:
+            if may_be_abandoned():
+                await self._context.driver.wait_until_resumed()
             # A token's wider permissions for other requests must not widen the reach of this one.
             principal = current_principal.get()
             current_principal.set(
@@ -132,10 +135,12 @@ class AccessGuard:
             name = _name_in(operation, arguments) if rule.subject and _is_confined() else None
             self.check(rule, name)
             if describe is None or not (principal.user or rule.subject in _CLAIMED):
+                check_client()
                 return await handler(**arguments)
             work = await describe(**arguments)
             async with (self._updating if work.slots_before else self.starting)(rule, work):
                 self.check(rule, name)  # The name may have changed hands during the wait.
+                check_client()
                 return await handler(**arguments)
 
         return guarded

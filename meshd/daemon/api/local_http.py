@@ -7,11 +7,14 @@ TCP ports are served by hypercorn.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 import h11
 import trio
+
+from meshd.daemon.api.hang_ups import hang_up_probe, is_closed_by_peer
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Scope
@@ -36,6 +39,8 @@ _MALFORMED = b"HTTP/1.1 400 \r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
 
 async def serve_connection(app: ASGIApp, stream: trio.abc.Stream) -> None:
     """Serve requests on one connection until it closes, times out or cannot be kept alive."""
+    if isinstance(stream, trio.SocketStream):
+        hang_up_probe.set(partial(is_closed_by_peer, stream))
     http = h11.Connection(h11.SERVER, BUFFER_BYTES)
     with suppress(trio.TooSlowError, *_BROKEN):
         while True:

@@ -18,6 +18,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cached_property
 from inspect import isawaitable, signature
@@ -33,6 +34,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from meshd.daemon.api import schema
+from meshd.daemon.api.hang_ups import check_client, serving_change
 from meshd.daemon.api.http import (
     Duplex,
     discard,
@@ -173,9 +175,12 @@ def _endpoint(
             raise blob_too_large(BLOB_BYTES_MAX)
         body = request.stream()
         try:
-            answer = handler(**await _arguments(operation, request, body))
-            if isawaitable(answer):
-                answer = await answer
+            with nullcontext() if operation.method == "GET" else serving_change():
+                arguments = await _arguments(operation, request, body)
+                check_client()
+                answer = handler(**arguments)
+                if isawaitable(answer):
+                    answer = await answer
         except MeshError:
             is_duplex = operation.types["return"] is Duplex
             with trio.move_on_after(DUPLEX_DISCARD_S if is_duplex else math.inf):
@@ -194,7 +199,7 @@ async def _arguments(
     arguments = dict(request.path_params)
     if operation.body is not None:
         whole = operation.types[operation.body] is bytes
-        arguments[operation.body] = await read_body(body) if whole else body
+        arguments[operation.body] = await read_body(body) if whole else _unless_abandoned(body)
     if operation.is_queried:
         return arguments | parse_query(request, operation.records)
     if operation.body is None:
@@ -204,3 +209,10 @@ async def _arguments(
         if not operation.records:
             parse_json(data, schema.Request)  # rejects a body that has any field
     return arguments
+
+
+async def _unless_abandoned(body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Yield an upload, and raise "client-gone" at its end if its client has hung up."""
+    async for chunk in body:
+        yield chunk
+    check_client()

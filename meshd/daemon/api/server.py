@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 import trio
 from starlette.applications import Starlette
@@ -22,6 +22,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route, compile_path
 
+from meshd.daemon.api.hang_ups import hang_up_probe, is_closed_by_peer
 from meshd.daemon.api.http import METRICS_TEXT, discard, error_response, not_found_response
 from meshd.daemon.api.local_http import serve_connection
 from meshd.daemon.api.socket_path import choose_socket, drop_socket
@@ -35,9 +36,6 @@ if TYPE_CHECKING:
 
 BACKLOG = 4_096
 """Listen backlog of the API's sockets."""
-
-GRACE_S = 0.2
-"""Time that in-flight TCP requests are given to finish when the server shuts down."""
 
 RECHECK_S = 1.0
 """Interval at which the token of a request that streams or waits is checked again."""
@@ -272,18 +270,27 @@ async def _serve(
     *,
     task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Run hypercorn on a listening socket, without logging and without a Server header."""
-    from hypercorn.config import Config, Sockets
-    from hypercorn.trio.run import worker_serve
+    """Run hypercorn on a listening socket, without logging and without a Server header.
+
+    Connections are accepted here, because hypercorn reports a half-close as a disconnect too.
+    """
+    from hypercorn.config import Config
+    from hypercorn.trio.tcp_server import TCPServer
+    from hypercorn.trio.worker_context import WorkerContext
+    from hypercorn.typing import ConnectionState
     from hypercorn.utils import wrap_app
 
     config = Config()
     config.errorlog = config.accesslog = None
     config.include_server_header = False
-    config.backlog = BACKLOG
-    config.graceful_timeout = GRACE_S
     wrapped = wrap_app(cast("ASGIFramework", app), 0, "asgi")
-    sockets = Sockets(secure_sockets=[], insecure_sockets=[listener], quic_sockets=[])
-    async with trio.open_nursery() as nursery:
-        await nursery.start(partial(worker_serve, wrapped, config, sockets=sockets))
-        task_status.started()
+    context = WorkerContext(max_requests=None)
+
+    async def serve(stream: trio.SocketStream) -> None:
+        hang_up_probe.set(partial(is_closed_by_peer, stream))
+        # Hypercorn's annotation names only streams with TLS, but it takes plain ones too.
+        await TCPServer(wrapped, config, context, ConnectionState({}), cast("Any", stream)).run()
+
+    listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
+    task_status.started()
+    await trio.serve_listeners(serve, listeners)

@@ -25,6 +25,7 @@ TAGS: dict[type, str] = {
     core.LetterPosted: "LetterPosted",
     core.LetterTaken: "LetterTaken",
     core.RequestMade: "RequestMade",
+    core.RequestAbandoned: "RequestAbandoned",
     core.RequestAnswered: "RequestAnswered",
     core.JobSubmitted: "JobSubmitted",
     core.JobCancelled: "JobCancelled",

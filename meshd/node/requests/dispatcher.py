@@ -7,12 +7,21 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from meshd.core import ClockStepped, Effect, Event, ReportJob, RequestAnswered, RequestMade
+from meshd.core import (
+    ClockStepped,
+    Effect,
+    Event,
+    ReportJob,
+    RequestAbandoned,
+    RequestAnswered,
+    RequestMade,
+)
 from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.core.deadlines import DeadlineReporter
+from meshd.core.requests import abandoned_error
 from meshd.node.requests import jobs, operations
 from meshd.node.requests.context import AskedNode, CallContext, EventClock
-from meshd.node.requests.procedure import Procedure, WaitForAcceptance, WaitUntil
+from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitForAcceptance, WaitUntil
 from protocols.errors import MeshError
 from protocols.types import SECOND, Instant, JobId
 
@@ -32,6 +41,7 @@ class PerformedEvent(NamedTuple):
 class _OpenRequest:
     request: RequestMade
     steps: Procedure[RequestResult]
+    is_abandoned: bool = False
 
 
 class RequestDispatcher(DeadlineReporter):
@@ -64,7 +74,10 @@ class RequestDispatcher(DeadlineReporter):
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         if isinstance(event, RequestMade):
             return self._admit(event)
-        if isinstance(event, ClockStepped):  # A step of the clock is no time that anyone waited.
+        if isinstance(event, RequestAbandoned):
+            if event.id in self.open:
+                self.open[event.id].is_abandoned = True
+        elif isinstance(event, ClockStepped):  # A step of the clock is no time that anyone waited.
             self._deadlines = {key: at + event.by_ns for key, at in self._deadlines.items()}
         else:
             self._is_due = True
@@ -149,6 +162,9 @@ class RequestDispatcher(DeadlineReporter):
                 self.on_fault(error)
                 message = "meshd failed while it handled the request; see the daemon's log"
                 return [*effects, self._answer(key, RequestRefusal("internal", message))]
+            if step is BEFORE_CHANGE and self.open[key].is_abandoned:
+                self.open[key].steps.close()
+                return [*effects, self._answer(key, RequestRefusal.from_error(abandoned_error()))]
             if not isinstance(step, WaitUntil | WaitForAcceptance):
                 value = self._perform(step, now)
                 self.performed += (PerformedEvent(self.open[key].request, step, value),)

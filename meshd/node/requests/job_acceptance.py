@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from meshd.core import JobRetried, JobSubmitted, ReportJob
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import needs_one_accelerator
-from meshd.node.requests.procedure import Procedure, WaitForAcceptance, WaitUntil
+from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitForAcceptance, WaitUntil
 from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
@@ -38,6 +38,7 @@ def accept(
         MeshError: The code with which the node refused the job. Without any answer it is
             "time-out", or "outcome-unknown" for a strict submission.
     """
+    yield BEFORE_CHANGE
     yield event
     report: ReportJob | None = yield WaitForAcceptance(job, ANSWER_S + (strict_s or 0))
     if report is None and strict_s is not None:

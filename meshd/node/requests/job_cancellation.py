@@ -14,7 +14,7 @@ from meshd.node.requests.job_acceptance import ANSWER_S
 from meshd.node.requests.job_archive import load_job
 from meshd.node.requests.job_lookup import find_job
 from meshd.node.requests.job_ownership import check_own, operator_refusal
-from meshd.node.requests.procedure import Procedure, WaitUntil
+from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitUntil
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import MeshError
@@ -38,6 +38,7 @@ def cancel_job(context: RequestContext, request: JobCancellation) -> Procedure[J
     if view.job in scheduler.recovery.led_elsewhere:
         message = f"{name} is led by {other_leader(context, view)}, and this restored node"
         raise MeshError("not-leading", f"{message} does not guard it; cancel it there")
+    yield BEFORE_CHANGE
     for _ in range(round(ANSWER_S / REPEAT_S)):
         yield JobCancelled(view.job, context.caller.user)
         if (yield WaitUntil(partial(_is_over, context, view.job), REPEAT_S)):

@@ -22,7 +22,7 @@ from meshd.node.requests.job_inspection import REFRESH_S, inspect_job, lists_hav
 from meshd.node.requests.job_lookup import find_results, user_of_job
 from meshd.node.requests.job_ownership import check_own, operator_refusal
 from meshd.node.requests.job_references import check_whole_id
-from meshd.node.requests.procedure import PAUSE, Procedure, WaitUntil
+from meshd.node.requests.procedure import BEFORE_CHANGE, PAUSE, Procedure, WaitUntil
 from meshd.scheduler.jobs.attempts import attempt_ids, first_id, output_folder
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.job_ids import parse_id, untagged
@@ -150,6 +150,7 @@ def _forget(context: RequestContext, job: JobId, folder: str = "") -> Procedure[
     has_departed = any(map(context.node.scheduler.catalogue.has_departed, attempt_ids(job)))
     if has_departed or context.node.recovery.may_have_unknown_guardians(job):
         deleted = replace(deleted, record_may_remain=True)
+    yield BEFORE_CHANGE
     yield JobForgotten(
         job, everywhere=True, user=context.caller.user, outputs=bool(folder) or UNSET
     )

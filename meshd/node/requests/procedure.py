@@ -42,5 +42,11 @@ class WaitForAcceptance:
 PAUSE = WaitUntil(lambda: False, 0)
 """The shortest wait, with which a long procedure lets the node handle other events."""
 
+BEFORE_CHANGE = WaitUntil(lambda: True, 0)
+"""The step between a procedure's waits and a change. It takes no time.
+
+If the caller has hung up during those waits, the request ends here with "client-gone".
+"""
+
 Procedure: TypeAlias = Generator[Event | WaitUntil | WaitForAcceptance, Any, _Result]
 """The steps of a request. The `yield` of an event returns the effects that it had."""

@@ -25,6 +25,7 @@ from meshd.core import (
     PayloadArrived,
     PayloadLost,
 )
+from meshd.daemon.api.hang_ups import hang_up_probe
 from meshd.daemon.api.local_http import serve_connection
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.applications.streams import MeshStream
@@ -268,8 +269,14 @@ class HostApplications(Applications):
             self._api.start()
         return self._api
 
-    async def serve(self, stream: trio.abc.Stream, program: ProgramIdentity | None = None) -> None:
+    async def serve(
+        self,
+        stream: trio.abc.Stream,
+        program: ProgramIdentity | None = None,
+        has_hung_up: Callable[[], bool] | None = None,
+    ) -> None:
         """Answer the HTTP requests of the owner's or a program's connection, and close it."""
+        hang_up_probe.set(has_hung_up)
         async with stream:
             if program:
                 self.start_api().guard.act_for_program(program)

@@ -188,15 +188,16 @@ class SimulatedMachine(ClientMachine):
             raise
         return result.result()
 
-    def open_stream(self) -> trio.abc.Stream:
+    def open_stream(self, has_hung_up: Callable[[], bool]) -> trio.abc.Stream:
         """Connect to the node's handlers, or raise "no-daemon" if the node is down."""
         applications = self._shared.running.get(self.name)
         if applications is None:
             advice = f'start it with the simulation\'s start("{self.name}")'
             raise MeshError("no-daemon", f"the simulated node {self.name} is not running; {advice}")
         ours, theirs = memory_stream_pair()
+        serve = partial(applications.serve, theirs, self._identity, has_hung_up)
         # A task inherits its context, and with it the clock of the program that calls.
-        Context().run(applications.nursery.start_soon, applications.serve, theirs, self._identity)
+        Context().run(applications.nursery.start_soon, serve)
         return ours
 
     def close_stream(self, stream: trio.abc.Stream) -> None:
@@ -328,7 +329,7 @@ class _ResponseReader(io.RawIOBase):
             await trio.sleep(REQUEST_S)
             if self.closed:  # The caller was interrupted.
                 return b""
-            self._stream = self._machine.open_stream()
+            self._stream = self._machine.open_stream(lambda: self.closed)
             with suppress(trio.BrokenResourceError):  # The node has died, as reading will show.
                 await self._stream.send_all(bytes(self._request))
             self._request.clear()

@@ -13,6 +13,7 @@ from meshd.core import (
     Note,
     RowsRead,
     SkyVersionsHeld,
+    TimerFired,
 )
 from meshd.daemon.driver import Driver, Observed
 from protocols.types import SECOND
@@ -59,6 +60,12 @@ class HostDriver(Driver):
             self._notify(effect)
         elif not isinstance(effect, SkyVersionsHeld):
             self._report(effect)
+
+    async def wait_until_resumed(self) -> None:
+        while self._host.is_paused:
+            # Only an event ends the wait, and an idle node may have none when it resumes.
+            self._world.post(self._host, TimerFired())
+            await self._progress.park()
 
     async def wait_for_commits(self) -> None:
         if self._host.disk.unsynced:

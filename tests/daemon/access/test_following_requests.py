@@ -77,6 +77,8 @@ async def test_a_removal_heeds_a_follower_that_is_still_queued(
         await trio.sleep(0.3)
         driver.set_paused(still=False)
 
+    # The pause stands for a long inbox here, so handlers must go on.
+    monkeypatch.setattr(driver, "wait_until_resumed", trio.lowlevel.checkpoint)
     driver.set_paused(still=True)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(shared.ask, token, "POST", "/jobs", body)

@@ -97,7 +97,7 @@ def test_an_idle_listener_does_not_poll(pair, monkeypatch):
     opened = []
     open_stream = SimulatedMachine.open_stream
     monkeypatch.setattr(
-        SimulatedMachine, "open_stream", lambda self: opened.append(self) or open_stream(self)
+        SimulatedMachine, "open_stream", lambda *given: opened.append(given) or open_stream(*given)
     )
     assert list(pair.client("a").receive(wait_s=3_600)) == []
     assert (len(opened), round(pair.now_s)) == (1, 3_605)
