@@ -189,7 +189,8 @@ def run(
 
     The program runs periodically and on request, and each run is called a turn. A turn reads the
     previous state from stdin, writes the new state to stdout, and exits. Requests are its last
-    arguments, and it may write one line for each to the file $MESHD_ANSWERS.
+    arguments, and it may write one line for each to the file $MESHD_ANSWERS. After the script of
+    `sh -c`, add a word for $0. After that of `perl -e` or `node -e`, add `--`.
 
     Example: meshd service run bank --guardians 3 --file bank.py -- python3 bank.py
     """
@@ -276,7 +277,7 @@ def _upload(client: Client, name: str, keys: dict[str, Any]) -> dict[str, Any]:
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     built = build_job(check_job(ParsedDocument(keys), Path(), "the job", name))
     with working("sending the program"):
-        return upload_turn(client, built, keys)
+        return upload_turn(client, built, keys, print_warning)
 
 
 def _started(answer: dict[str, Any], place: str | None) -> str:

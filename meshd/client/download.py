@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from meshd.client.connection import Client
+from meshd.client.text_arguments import checks_text
 from meshd.client.upload import Progress, prepare_blobs
 from meshd.host.adapters.atomic_file import unwritable_error, write_file
 from protocols.cid import check, cid_of
@@ -15,6 +16,7 @@ from protocols.errors import InputError, MeshError, NotFound
 from protocols.manifest import MANIFEST_BYTES_MAX, FilePart, parts_in
 
 
+@checks_text
 class DownloadCalls:
     """The part of `Mesh` that saves data to files without holding it in memory."""
 

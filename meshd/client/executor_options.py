@@ -19,7 +19,7 @@ from meshd.client.generated_job import check_generated_job
 from meshd.client.upload import upload
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.schema import Placement, Region
+from meshd.host.jobfiles.schema import Placement, Region, refuse_bytes
 from protocols.bounds import WORK_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import Limits
@@ -184,6 +184,7 @@ def _job_document(options: dict[str, Any]) -> dict[str, Any]:
     for name in options:
         if name not in known:
             raise TypeError(f"executor() has no option {name!r}{did_you_mean(name, known)}")
+        refuse_bytes(name, options[name])
     given = {name: value for name, value in options.items() if value is not None}
     given.pop("requirements", None)  # They are added to the job once it has been built.
     given.pop("max_tasks_per_child", None)  # The dispatcher counts the calls.

@@ -12,6 +12,7 @@ from urllib.parse import quote, urlencode
 
 from meshd.client.connection import Client
 from meshd.client.receipts import FIRST_POLL_S, await_receipt
+from meshd.client.text_arguments import as_text, checks_text
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.letter import INBOX
 
@@ -38,6 +39,7 @@ class Letter:
     """The content of the letter."""
 
 
+@checks_text
 class LetterCalls:
     """The part of `Mesh` that concerns letters."""
 
@@ -79,7 +81,7 @@ class LetterCalls:
         """
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
         query["wait_s"] = str(FIRST_POLL_S if wait else 0.0)
-        answer = self._client.post_bytes("/v1/letters", query, body)
+        answer = self._client.post_bytes("/v1/letters", query, _encoded(body))
         if warning := answer.get("warning"):  # releases up to 0.8.0 do not send this field
             warn(warning)
         refusal = ""
@@ -188,6 +190,11 @@ class LetterCalls:
             NotFound: "unknown-letter" if the letter has already been acknowledged.
         """
         self._client.post(f"/v1/mail/{letter.number}/taken")
+
+
+def _encoded(body: bytes | str) -> bytes:
+    """Encode a body that is a string as UTF-8, since `http.client` would choose Latin-1."""
+    return as_text(body, "the letter's body").encode() if isinstance(body, str) else body
 
 
 def _letter(row: dict[str, Any]) -> Letter:

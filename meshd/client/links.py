@@ -6,11 +6,13 @@ from collections.abc import Generator
 from typing import Any
 
 from meshd.client.connection import Client
+from meshd.client.text_arguments import checks_text
 
 PING_S = 40.0
 """Longest time for which a daemon waits for the reply to one ping."""
 
 
+@checks_text
 class LinkCalls:
     """The part of `Mesh` that concerns links, routes and events."""
 

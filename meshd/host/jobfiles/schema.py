@@ -295,7 +295,7 @@ class Job(WorkSpec, frozen=True, kw_only=True):
         Raises:
             InputError: "bad-job-file" if the job has bytes in the place of a path or of text.
         """
-        _refuse_bytes("", self)
+        refuse_bytes("", self)
         document = _without_defaults(self)
         if self.stages:
             document["stages"] = {
@@ -312,7 +312,7 @@ def _names(paths: StrPaths) -> tuple[str, ...]:
     return tuple(os.fspath(path) for path in listed)
 
 
-def _refuse_bytes(key: str, value: object) -> None:
+def refuse_bytes(key: str, value: object) -> None:
     """Raise "bad-job-file" for bytes inside a value, which msgspec would turn into base64 text."""
     if isinstance(value, bytes | bytearray | memoryview):
         advice = "takes text, not bytes: decode them"
@@ -322,10 +322,10 @@ def _refuse_bytes(key: str, value: object) -> None:
     if isinstance(value, msgspec.Struct):
         for name in value.__struct_fields__:
             if name != "items":
-                _refuse_bytes(name, getattr(value, name))
+                refuse_bytes(name, getattr(value, name))
     elif isinstance(value, dict | list | tuple | set):
         for item in value.items() if isinstance(value, dict) else value:
-            _refuse_bytes(key, item)
+            refuse_bytes(key, item)
 
 
 def _without_defaults(work: WorkSpec) -> dict[str, Any]:

@@ -289,7 +289,7 @@ async def test_a_resident_program_is_started_updated_and_removed(a, name, folder
     assert name not in [row["name"] for row in await a.residents() if row["status"] != "removing"]
 
 
-@covers("start_service", "ask_service", "service", "services", "stop_service")
+@covers("start_service", "ask_service", "service", "services", "stop_service", "remove_service")
 async def test_a_service_keeps_its_state(a, name, folder):
     script = "read sum; for each; do sum=$((sum + each)); done; echo $((sum))"
     await a.start_service(name, Job(command=["sh", "-c", script, "sum"]), every_s=600)
@@ -297,6 +297,8 @@ async def test_a_service_keeps_its_state(a, name, folder):
     assert name in [row["service"] for row in await a.services()]
     await a.stop_service(name)
     assert (await a.service(name))["status"] == "stopped"
+    await a.remove_service(name)
+    assert name not in [row["service"] for row in await a.services()]
 
 
 @covers("update_service", "service_logs", "service_state")
