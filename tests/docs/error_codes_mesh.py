@@ -149,7 +149,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Upload large data as a blob.",
         ),
         "client-gone": (
-            "The client disconnected before its request was complete.",
+            "The client disconnected before its request was complete, or before it was begun.",
             "Resend the request.",
         ),
         "no-files": (

@@ -144,7 +144,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Run the job again under a new id, and save its results sooner.",
         ),
         "still-running": (
-            "The job to be removed has not ended, or its sink or a restored node cannot tell.",
+            "The job to be removed has not ended, or its sink or a restored node cannot tell. "
+            "Or the service to be removed has not been stopped with `meshd service stop`.",
             "Wait for it, or cancel it with `meshd job cancel`. If the sink cannot tell, remove it "
             "on the node that accepted it. If no node can tell, give `--force`.",
         ),
@@ -504,7 +505,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Stop one of them.",
         ),
         "ambiguous-service": (
-            "Several running services have this name.",
+            "Several running services have this name, or for a removal several stopped ones.",
             "Give one of the identities in the message.",
         ),
         "old-guardian": (

@@ -103,7 +103,7 @@ JOBS = (
     ),
     Limit("failures of one shard before its job fails", "meshd.scheduler.jobs:FAILURES_MAX"),
     Limit(
-        "standard error retained for one job",
+        "standard error retained for one job from its start, and again from its end",
         "meshd.scheduler.jobs:LOG_CHARS_MAX",
         "characters",
     ),
@@ -200,7 +200,12 @@ JOBS = (
         "services that a daemon remembers, running or not",
         "meshd.scheduler.services:SERVICES_KEPT_MAX",
     ),
+    Limit(
+        "removed services of which a daemon can tell a guardian that was away",
+        "meshd.scheduler.services:REMOVED_SERVICES_MAX",
+    ),
     Limit("turns in the log of a service", "meshd.scheduler.services:LOGGED_TURNS_MAX"),
+    Limit("characters in a request to a service", "protocols:TEXT_MAX", "", "bad-request"),
     Limit("requests in one turn of a service", "meshd.scheduler.services:TAKEN_MAX"),
     Limit(
         "states and new programs of services that a node keeps for transfers in progress",

@@ -7,6 +7,7 @@ from signal import SIGABRT, SIGKILL, SIGSEGV, SIGTERM
 import pytest
 
 from meshd.host.workers.child.command import _reason
+from meshd.host.workers.child.main import MESSAGE_CHARS_MAX, _shortened
 from meshd.scheduler.services.trials import Blame, TurnFailure
 
 REFUSAL = TurnFailure("command-failed", "the command ended with exit code 1")
@@ -45,6 +46,12 @@ def test_a_timeout_must_repeat_with_the_same_program(blame):
     blame.on_updated("a")
     assert not rejects(blame, TIMEOUT)
     assert rejects(blame, TIMEOUT)
+
+
+def test_a_long_standard_error_does_not_hide_a_kill(blame):
+    message = _shortened(f"{_reason(-SIGKILL)}: {'x' * MESSAGE_CHARS_MAX} end")
+    assert len(message) == MESSAGE_CHARS_MAX and message.endswith(" end")
+    assert not rejects(blame, TurnFailure("command-failed", message))
 
 
 def test_a_turn_without_requests_needs_no_control(blame):

@@ -63,7 +63,18 @@ if TYPE_CHECKING:
     from meshd.host.workers.child.wasm import WasmRunner
 
 MESSAGE_CHARS_MAX = 1000
-"""Maximum length of a failed shard's error message. A longer message keeps only its end."""
+"""Maximum length of a failed shard's error message. A longer message loses its middle."""
+
+MESSAGE_START_CHARS = 80
+"""Length of the start that such a message keeps, because it says how the program has ended."""
+
+
+def _shortened(message: str) -> str:
+    """Return an error message of at most `MESSAGE_CHARS_MAX` characters."""
+    if len(message) <= MESSAGE_CHARS_MAX:
+        return message
+    start = message[:MESSAGE_START_CHARS] + "..."
+    return start + message[len(start) - MESSAGE_CHARS_MAX :]
 
 
 def main() -> None:
@@ -197,7 +208,7 @@ class Worker:
                 output.unlink()
             finished = replace(finished, output_bytes=size, data=data)
         except MeshError as error:
-            finished = ShardFinished(shard.run, error.code, error.message[-MESSAGE_CHARS_MAX:])
+            finished = ShardFinished(shard.run, error.code, _shortened(error.message))
         except OSError as error:  # a disk error, since malformed inputs raise MeshError
             message = f"a worker cannot read or write: {error}"
             finished = ShardFinished(shard.run, "store-failed", message)
