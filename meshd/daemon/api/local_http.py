@@ -30,6 +30,12 @@ applies.
 LINGER_BYTES = 1 << 20
 """Maximum amount of a request body that is read and discarded after the response was sent."""
 
+_LAST_READ_S = 5.0
+"""The final part of `HEAD_S`, which has a timer of its own.
+
+A daemon that was frozen past the timeout thus still reads a request that arrived meanwhile.
+"""
+
 _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
 """The exceptions that trio raises when a connection is broken or closed."""
 
@@ -45,8 +51,7 @@ async def serve_connection(app: ASGIApp, stream: trio.abc.Stream) -> None:
     with suppress(trio.TooSlowError, *_BROKEN):
         while True:
             try:
-                with trio.fail_after(HEAD_S):
-                    request = await _next_event(http, stream)
+                request = await _next_request(http, stream)
             except h11.RemoteProtocolError:
                 return await stream.send_all(_MALFORMED)
             if not isinstance(request, h11.Request):
@@ -56,6 +61,14 @@ async def serve_connection(app: ASGIApp, stream: trio.abc.Stream) -> None:
             if (http.our_state, http.their_state) != (h11.DONE, h11.DONE):
                 return
             http.start_next_cycle()
+
+
+async def _next_request(http: h11.Connection, stream: trio.abc.Stream) -> object:
+    """Return the event that starts the next request, or raise `TooSlowError` after `HEAD_S`."""
+    with trio.move_on_after(HEAD_S - _LAST_READ_S):
+        return await _next_event(http, stream)
+    with trio.fail_after(_LAST_READ_S):
+        return await _next_event(http, stream)
 
 
 async def _next_event(http: h11.Connection, stream: trio.abc.Stream) -> object:
