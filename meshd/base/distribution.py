@@ -15,8 +15,9 @@ RUNTIME_PACKAGES = {"onnx": "onnxruntime", "wasm": "wasmtime"}
 """The package that runs each kind of work. Commands need none."""
 
 
+@cache
 def installed_version() -> str:
-    """Return the version of meshd that is installed."""
+    """Return the version of meshd that was installed when this process first asked."""
     from importlib.metadata import version  # takes 20 ms, and most commands do not need it
 
     return version(DISTRIBUTION)

@@ -25,14 +25,13 @@ from meshd.core import (
     PayloadArrived,
     PayloadLost,
 )
-from meshd.daemon.api.hang_ups import hang_up_probe
-from meshd.daemon.api.local_http import serve_connection
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.applications.streams import MeshStream
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
 from protocols.features import STREAM_PORT
 from protocols.stream import Target
+from sim.drivers.programs.client_threads import ClientThreads
 from sim.drivers.programs.guest_loop import GuestLoop
 from sim.drivers.programs.host_context import HostContexts
 from sim.drivers.programs.host_driver import HostDriver
@@ -47,6 +46,7 @@ from sim.world import World
 
 if TYPE_CHECKING:
     from meshd.daemon.access.programs import ProgramIdentity
+    from sim.drivers.programs.direct_requests import DirectExchange
     from sim.drivers.programs.host_api import HostApi
     from sim.engine.modelled_residents import ResidentEffect
 
@@ -92,6 +92,7 @@ class WorldApplications:
         self.loop = GuestLoop(world)
         self.loop.start()
         self.spawned = NodePrograms(self.loop.spawn)
+        self.client_threads = ClientThreads()
         self.replacements = ReplacementsInUse()
         self._attended: set[str] = set()
         """The names of the hosts that have a client."""
@@ -163,6 +164,7 @@ class WorldApplications:
         try:
             self.loop.close()
         finally:
+            self.client_threads.close()
             self.replacements.close()
             self.real_shards.close()
             close_log_files(self.folder)
@@ -203,13 +205,9 @@ class WorldApplications:
         return model in self._ends_known.get(name, ())
 
     def on_event(self, host: Host, event: Event) -> None:
+        self.loop.notice_threads()
         if applications := self.running.get(host.name):
             applications.driver.on_event(event)
-            self._wake_if_needed()
-
-    def _wake_if_needed(self) -> None:
-        if trio.lowlevel.current_statistics().tasks_runnable:
-            self.loop.wake()
 
     def run_piped(self, host: Host, run: str) -> None:
         self.at(host).nursery.start_soon(self.programs.on_piped_shard, host, run)
@@ -219,7 +217,6 @@ class WorldApplications:
             self.at(host).driver.on_stream(effect)
         elif applications := self.running.get(host.name):
             applications.driver.on_effect(effect)
-            self._wake_if_needed()
 
 
 @contextmanager
@@ -269,18 +266,12 @@ class HostApplications(Applications):
             self._api.start()
         return self._api
 
-    async def serve(
-        self,
-        stream: trio.abc.Stream,
-        program: ProgramIdentity | None = None,
-        has_hung_up: Callable[[], bool] | None = None,
-    ) -> None:
-        """Answer the HTTP requests of the owner's or a program's connection, and close it."""
-        hang_up_probe.set(has_hung_up)
-        async with stream:
-            if program:
-                self.start_api().guard.act_for_program(program)
-            await serve_connection(self.start_api(), stream)
+    async def serve(self, exchange: DirectExchange, program: ProgramIdentity | None) -> None:
+        """Answer a request of the node's owner, or of a resident program."""
+        api = self.start_api()
+        if program:
+            api.guard.act_for_program(program)
+        await exchange.serve(api)
 
     @property
     def serving(self) -> Serving:

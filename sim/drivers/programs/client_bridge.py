@@ -7,34 +7,31 @@ time, so the order of events depends on the seed alone.
 from __future__ import annotations
 
 import asyncio
-import io
-import math
 import threading
 from collections.abc import Awaitable, Callable, Iterable
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import Context, ContextVar, copy_context
+from contextvars import Context
 from functools import partial
 from http.client import HTTPConnection
 from importlib import metadata
 from pathlib import Path
-from queue import SimpleQueue
 from random import Random
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
+import outcome
 import trio
 from packaging.requirements import InvalidRequirement, Requirement
-from trio.testing import memory_stream_pair
 
-from meshd.client.connection import CHUNK_BYTES
-from meshd.client.machine import CallCancelled, ClientMachine
+from meshd.client.machine import ClientMachine
 from meshd.daemon.access.programs import ProgramIdentity
 from meshd.host.dependencies.resolve import check_requirements
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.drivers.programs.application_world import WorldApplications
 from sim.drivers.programs.asyncio_loop import ProgramLoop
+from sim.drivers.programs.client_threads import CALLING_THREAD
+from sim.drivers.programs.direct_requests import DirectConnection, DirectExchange
 from sim.drivers.programs.host_context import LONG_POLL_S
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram
 from sim.drivers.programs.simulated_run import OWN_THREAD, THREAD_OWNERS, SimulatedRun
@@ -45,16 +42,7 @@ from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
 from sim.scenario.errors import ScenarioError, Unsupported
 
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
-
 T = TypeVar("T")
-
-REQUEST_S = 0.001
-"""Simulated time that a request takes. Without it, a loop that polls would stop the clock."""
-
-_current_call: ContextVar[_LockstepCall | None] = ContextVar("current_call", default=None)
-"""The call of `AsyncMesh` that this thread performs, if any."""
 
 _client_threads: WeakKeyDictionary[WorldApplications, threading.Thread] = WeakKeyDictionary()
 """The thread that first used a blocking client of each simulation. No other thread may."""
@@ -112,7 +100,7 @@ class SimulatedMachine(ClientMachine):
         return self._folder
 
     def connection(self, answer_s: float | None) -> HTTPConnection:
-        return _MemoryConnection(_MemorySocket(self, answer_s))
+        return DirectConnection(self, answer_s)
 
     def cancellable(self, connection: HTTPConnection) -> AbstractContextManager[None]:
         return nullcontext()  # `wait` raises trio's cancellation in the call's thread.
@@ -152,7 +140,7 @@ class SimulatedMachine(ClientMachine):
         if isinstance(loop := asyncio._get_running_loop(), ProgramLoop):
             return await loop.start_in_trio(partial(self.run_blocking, call))
         await trio.lowlevel.checkpoint()
-        return await _LockstepCall().run(call)
+        return await self._shared.client_threads.run(call)
 
     def wait(self, task: Callable[[], Awaitable[T]]) -> T:
         """Block while a trio function runs in the simulation, and return its result.
@@ -160,8 +148,8 @@ class SimulatedMachine(ClientMachine):
         Raises:
             Unsupported: If a blocking client is used on a program's loop or in a second thread.
         """
-        if call := _current_call.get():
-            return call.wait(task)
+        if calling := CALLING_THREAD.get():
+            return calling.wait(task)
         run = CURRENT_RUN.get()
         if (worker := current_worker()) and run and run.program.node == self.name:
             return worker.wait(task)
@@ -179,31 +167,27 @@ class SimulatedMachine(ClientMachine):
             )
         self.raise_if_stopped()
         try:
-            result = self._advance(partial(_captured, task))
+            result = self._advance(lambda: outcome.acapture(task))
         except (ScenarioError, Unsupported):
             raise
         except Exception as error:
             # The client would take a program's `TimeoutError` or `NotFound` for its own request's.
             self._failure = error
             raise
-        return result.result()
+        return result.unwrap()
 
-    def open_stream(self, has_hung_up: Callable[[], bool]) -> trio.abc.Stream:
-        """Connect to the node's handlers, or raise "no-daemon" if the node is down."""
+    def start_handler(self, exchange: DirectExchange) -> None:
+        """Give a request to the node's handlers, or raise "no-daemon" if the node is down."""
         applications = self._shared.running.get(self.name)
         if applications is None:
             advice = f'start it with the simulation\'s start("{self.name}")'
             raise MeshError("no-daemon", f"the simulated node {self.name} is not running; {advice}")
-        ours, theirs = memory_stream_pair()
-        serve = partial(applications.serve, theirs, self._identity, has_hung_up)
         # A task inherits its context, and with it the clock of the program that calls.
-        Context().run(applications.nursery.start_soon, serve)
-        return ours
+        Context().run(applications.nursery.start_soon, applications.serve, exchange, self._identity)
 
-    def close_stream(self, stream: trio.abc.Stream) -> None:
-        """Close a stream in the simulation's next step, since only its thread may touch trio."""
-        close = partial(trio.aclose_forcefully, stream)
-        self._shared.world.call_after(0, self._shared.loop.spawn, close)
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function in the simulation's next step, since only its thread may touch trio."""
+        self._shared.world.call_after(0, function)
 
     def _is_in_simulation(self) -> bool:
         with suppress(RuntimeError):
@@ -220,119 +204,3 @@ def _is_installed(text: str) -> bool:
         return wanted.specifier.contains(metadata.version(wanted.name), prereleases=True)
     except (InvalidRequirement, metadata.PackageNotFoundError):
         return False
-
-
-class _LockstepCall:
-    """A blocking call that runs as a coroutine: its thread and the awaiting task take turns."""
-
-    def __init__(self) -> None:
-        self._tasks: SimpleQueue[Callable[[], Awaitable[object]] | None] = SimpleQueue()
-        """The functions that the thread waits for, and then None when the call has ended."""
-        self._results: SimpleQueue[Future[Any] | None] = SimpleQueue()
-        """The result of each of those functions, and then None when the task has gone."""
-
-    async def run(self, call: Callable[[], T]) -> T:
-        """Make a call in a thread, and await whatever it passes to `wait`."""
-        result: Future[T] = Future()
-        work = partial(copy_context().run, self._perform, call, result)
-        thread = threading.Thread(target=work, name="simulated client", daemon=True)
-        try:
-            Context().run(thread.start)  # It is not a thread of the program's own.
-            while task := self._tasks.get():
-                self._results.put(await _captured(task))
-        finally:
-            self._results.put(None)  # Ctrl-C can end this task during the thread's turn.
-        thread.join()
-        return result.result()
-
-    def _perform(self, call: Callable[[], T], result: Future[T]) -> None:
-        _current_call.set(self)
-        try:
-            result.set_result(call())
-        except BaseException as error:  # noqa: BLE001 - the awaiting task raises it
-            result.set_exception(error)
-        self._tasks.put(None)
-
-    def wait(self, task: Callable[[], Awaitable[T]]) -> T:
-        """Block the call's thread while its task awaits a function, and return the result."""
-        self._tasks.put(task)
-        result: Future[T] | None = self._results.get()
-        if result is None:
-            raise CallCancelled
-        return result.result()
-
-
-async def _captured(task: Callable[[], Awaitable[T]]) -> Future[T]:
-    future: Future[T] = Future()
-    try:
-        future.set_result(await task())
-    except BaseException as error:  # noqa: BLE001 - the waiting thread raises it
-        future.set_exception(error)
-    return future
-
-
-class _MemoryConnection(HTTPConnection):
-    """An `HTTPConnection` that never opens a real socket."""
-
-    def __init__(self, channel: _MemorySocket) -> None:
-        super().__init__("meshd")
-        self._channel = channel
-
-    def connect(self) -> None:
-        self.sock = self._channel
-
-
-class _MemorySocket:
-    """The part of a socket that `http.client` uses. It collects one whole request."""
-
-    def __init__(self, machine: SimulatedMachine, timeout_s: float | None) -> None:
-        self._machine = machine
-        self._timeout_s = timeout_s or math.inf
-        self._request = bytearray()
-
-    def sendall(self, data: bytes) -> None:
-        self._request += data
-
-    def makefile(self, mode: str) -> io.BufferedReader[_ResponseReader]:
-        reader = _ResponseReader(self._machine, self._request, self._timeout_s)
-        return io.BufferedReader(reader, CHUNK_BYTES)
-
-    def close(self) -> None:
-        """Do nothing. As with a real socket, the connection lasts until its file is closed."""
-
-
-class _ResponseReader(io.RawIOBase):
-    """The raw bytes of a response. The first read sends the request."""
-
-    def __init__(self, machine: SimulatedMachine, request: bytearray, timeout_s: float) -> None:
-        self._machine = machine
-        self._request = request
-        self._timeout_s = timeout_s
-        self._stream: trio.abc.Stream | None = None
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: WriteableBuffer) -> int:
-        with memoryview(buffer) as view:
-            data = self._machine.wait(partial(self._receive, len(view)))
-            view[: len(data)] = data
-        return len(data)
-
-    def close(self) -> None:
-        if self._stream is not None and not self.closed:
-            self._machine.close_stream(self._stream)
-        super().close()
-
-    async def _receive(self, size: int) -> bytes | bytearray:
-        if self._stream is None:
-            await trio.sleep(REQUEST_S)
-            if self.closed:  # The caller was interrupted.
-                return b""
-            self._stream = self._machine.open_stream(lambda: self.closed)
-            with suppress(trio.BrokenResourceError):  # The node has died, as reading will show.
-                await self._stream.send_all(bytes(self._request))
-            self._request.clear()
-        with trio.move_on_after(self._timeout_s):
-            return await self._stream.receive_some(size)
-        raise TimeoutError

@@ -21,10 +21,14 @@ from sim.drivers.clocks import SimClock
 from sim.drivers.programs.real_waits import RealWait, RealWaits
 from sim.engine.simulator import Simulator
 
+_NEVER_S = 100 * 365 * 86_400
+"""Time on trio's clock from which a deadline counts as infinite, and gets no step."""
+
 
 class GuestLoop(SimClock):
     """A deterministic trio run whose clock is the time of a `Simulator`.
 
+    The loop is stepped only when a task is ready or a deadline is due, or to poll `real_waits`.
     A task that waits for something real must enter that in `real_waits`. A thread can have only one
     trio run at a time, so `close` must be called. An exception of a task is raised from the
     simulator's `run_until`.
@@ -37,11 +41,13 @@ class GuestLoop(SimClock):
         self._simulator = simulator
         self._epoch = simulator.now
         self._tick: Callable[[], object] | None = None
-        """The callback that runs trio's next batch of tasks, or None if the run has ended."""
+        """The callback that runs trio's next batch of tasks, or None during one and at the end."""
         self._result: Any = None
         self._is_idle = False
         self._deadline = math.inf
         self._step_at: Instant | None = None
+        self._queued_steps: set[Instant] = set()
+        """The instants of all steps in the simulator's queue, including superseded ones."""
         self.real_waits = RealWaits()
         self.is_closing = False
         """Whether the programs are being ended, so that no blocked thread is waited for."""
@@ -73,9 +79,23 @@ class GuestLoop(SimClock):
 
     async def _main(self) -> None:
         async with trio.open_nursery() as self._nursery:
-            while True:  # noqa: ASYNC110 - trio delivers Ctrl-C only when it is stepped
-                # A step in each second would take most of the CPU time of an idle day.
-                await trio.sleep(max(1, (self._simulator.now - self._epoch) // (1_000 * SECOND)))
+            await trio.sleep_forever()
+
+    def task_scheduled(self, task: trio.lowlevel.Task) -> None:
+        """Schedule a step if a task has become ready outside the loop. trio calls this hook."""
+        if self._tick is not None:
+            self.wake()
+
+    def notice_threads(self) -> None:
+        """Heed Ctrl-C and the calls of other threads, which cannot schedule a step themselves."""
+        self.check_interrupt()
+        if self._calls_from_threads.size():  # In the main thread, trio also queues Ctrl-C here.
+            self.wake()
+
+    def notice_caller(self) -> None:
+        """Heed what the user has done between two calls, such as writing to a program's socket."""
+        if self.real_waits.open or self._calls_from_threads.size():
+            self.wake()
 
     def spawn(self, task: Callable[[], Awaitable[None]]) -> None:
         """Start a task at the current simulated time."""
@@ -130,19 +150,27 @@ class GuestLoop(SimClock):
 
     def _set_time(self) -> None:
         now = self._simulator.now
-        self._advance(now - self._epoch, self._deadline if self._deadline_at() <= now else 0.0)
+        is_due = self._deadline < _NEVER_S and self._deadline_at() <= now
+        self._advance(now - self._epoch, self._deadline if is_due else 0.0)
 
     def _schedule_step(self, at: Instant) -> None:
         if self._step_at is None or at < self._step_at:
             self._step_at = at
-            self._simulator.schedule(at, self._step, (at,))
+            if at not in self._queued_steps:
+                self._queued_steps.add(at)
+                self._simulator.schedule(at, self._step, (at,))
 
     def _step(self, at: Instant) -> None:
+        self._queued_steps.remove(at)
         if at == self._step_at:  # An earlier step supersedes a later one.
             self._step_at = None
             self._set_time()
             self.run_until_idle()
-            self._schedule_step(self._deadline_at())
+            if self._deadline < _NEVER_S:
+                self._schedule_step(self._deadline_at())
+            if self.real_waits.open:
+                # A poll in each second would take most of the CPU time of an idle day.
+                self._schedule_step(at + max(SECOND, (at - self._epoch) // 1_000))
 
     def run_until_idle(self) -> None:
         """Run tasks at the current time until all of them wait for simulated time to pass."""

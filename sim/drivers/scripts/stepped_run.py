@@ -217,15 +217,21 @@ class HeapRun(SteppedRun):
         return await super().act(action, ends)
 
     async def run_until(self, at: Instant, *, stops_at_arrival: bool = False) -> None:
+        self._notice_caller()
         await super().run_until(at, stops_at_arrival=stops_at_arrival)
         self._raise_unseen()
 
     async def run_to_end(self) -> Outcome:
+        self._notice_caller()
         outcome = await super().run_to_end()
         if self._machines:  # An action in the last instant may have woken a program.
             self.mesh.world.run_until(self.mesh.now)
         self._raise_unseen()
         return outcome
+
+    def _notice_caller(self) -> None:
+        if self._machines:
+            self._applications.loop.notice_caller()
 
     def client_of(self, name: str) -> client.Mesh:
         from meshd.client.mesh import mesh_on

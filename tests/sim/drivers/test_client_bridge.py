@@ -12,7 +12,7 @@ import trio
 
 from meshd.client import AsyncMesh, Job, Limits, MeshError, NotFound
 from sim import Simulation
-from sim.drivers.programs import client_bridge
+from sim.drivers.programs import client_threads, direct_requests
 from sim.drivers.programs.client_bridge import SimulatedMachine
 from sim.scenario.errors import Unsupported
 
@@ -67,7 +67,7 @@ def test_cancelled_readers_lose_no_letter_and_keep_no_thread(pair):
 
     async def listen(client: AsyncMesh) -> None:
         for attempt in range(40):  # The cancellations fall between and on the ends of requests.
-            with trio.move_on_after(attempt % 8 * client_bridge.REQUEST_S / 2):
+            with trio.move_on_after(attempt % 8 * direct_requests.REQUEST_S / 2):
                 async for letter in client.receive():
                     bodies.add(letter.body)
 
@@ -78,7 +78,26 @@ def test_cancelled_readers_lose_no_letter_and_keep_no_thread(pair):
     pair.run_for(1)
     assert bodies == sent
     assert pair.client("b").read() == []
-    assert "simulated client" not in {thread.name for thread in threading.enumerate()}
+    assert len(pooled_threads()) == 1
+    pair.close()
+    assert not pooled_threads()
+
+
+def pooled_threads() -> set[threading.Thread]:
+    return {thread for thread in threading.enumerate() if thread.name == "simulated client"}
+
+
+def test_calls_reuse_a_bounded_number_of_threads(pair, monkeypatch):
+    async def call(client: AsyncMesh, count: int) -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(count):
+                nursery.start_soon(client.status)
+
+    monkeypatch.setattr(client_threads, "IDLE_THREADS_MAX", 3)
+    pair.spawn("a", call, 5).wait()
+    assert len(pooled_threads()) == 3
+    monkeypatch.delattr(client_threads, "LockstepThread")
+    pair.spawn("b", call, 3).wait()
 
 
 @pytest.mark.parametrize("error", [TimeoutError(), ValueError(), NotFound("unknown-job", "no job")])
@@ -95,9 +114,9 @@ def test_a_waiting_client_raises_the_exception_of_a_program_unchanged(pair, erro
 
 def test_an_idle_listener_does_not_poll(pair, monkeypatch):
     opened = []
-    open_stream = SimulatedMachine.open_stream
+    start = SimulatedMachine.start_handler
     monkeypatch.setattr(
-        SimulatedMachine, "open_stream", lambda *given: opened.append(given) or open_stream(*given)
+        SimulatedMachine, "start_handler", lambda *given: opened.append(given) or start(*given)
     )
     assert list(pair.client("a").receive(wait_s=3_600)) == []
     assert (len(opened), round(pair.now_s)) == (1, 3_605)
