@@ -50,7 +50,16 @@ It allows for the forwarder's hop-by-hop retransmissions.
 
 
 REVIEW_NS = 60 * SECOND
-"""Interval at which a letter that is waiting for a contact is checked for a faster route."""
+"""Interval at which a letter whose receipt is not due yet is checked for a faster route.
+
+A letter sleeps through the reviews before its predicted contact, which could find nothing.
+"""
+
+CONTACT_LEAD_NS = 2 * TRANSFER.limit_ns
+"""Time before its predicted arrival at which a letter stops sleeping.
+
+Half of it is a wait that no longer counts as a gap. The rest allows for the age of a cached route.
+"""
 
 RETRY_BACKOFF = Backoff(SECOND, 32 * SECOND)
 """Delay before a letter is retransmitted that was refused, or whose packet was reported lost."""
@@ -107,6 +116,10 @@ class LetterInTransit:
     """Time that a thin route needs for the latest copy and those ahead of it, or else 0."""
     loss_code: str = ""
     """The error code with which the latest copy was reported lost, or "" if it was not."""
+    sent_at: Instant = 0
+    """Time of the latest transmission, from which the reviews are counted."""
+    sleeps_until: Instant = 0
+    """Time before which only a change of routes can bring the destination into contact."""
 
 
 class LetterOutbox:
@@ -261,12 +274,36 @@ class LetterOutbox:
         return self._retry_later(replace(sending, lost=True, loss_code=event.code), now)
 
     def on_routes_changed(self, now: Instant) -> list[Effect]:
-        """Bring forward the retransmission of lost letters whose destination is now reachable."""
+        """Bring forward the lost and the sleeping letters whose routes have improved."""
         for letter, sending in self._sending.items():
             if sending.lost and not self._waits_for_contact(sending.posted.destination, now):
                 wake_at = min(sending.wake_at, now + self._pace.stretch(ROUTE_BACK_NS))
                 self._sending[letter] = replace(sending, wake_at=wake_at, lost=False)
+            elif now < sending.sleeps_until:
+                self._shorten_sleep(sending, now)
         return []
+
+    def _shorten_sleep(self, sending: LetterInTransit, now: Instant) -> None:
+        """Wake a sleeping letter if it has a route now, or in time for an earlier contact."""
+        trip_ns = self._trip_ns(sending.posted.destination, now)
+        if trip_ns is None or now + trip_ns - CONTACT_LEAD_NS >= sending.sleeps_until:
+            return
+        sooner = self._with_next_review(sending, trip_ns, now)
+        wake_at = min(sending.wake_at, sooner.wake_at)
+        if not TRANSFER.is_gap(trip_ns):
+            # A copy in this node's custody leaves at once, and its receipt spares another copy.
+            wake_at = min(wake_at, now + 2 * trip_ns + self._pace.stretch(ROUTE_BACK_NS))
+        self._sending[sending.posted.letter.id] = replace(sooner, wake_at=wake_at)
+
+    def _with_next_review(
+        self, sending: LetterInTransit, trip_ns: Duration | None, now: Instant
+    ) -> LetterInTransit:
+        """Return a letter that wakes for the first review that may find its node in contact."""
+        sleeps_until = now + max(0, (trip_ns or 0) - CONTACT_LEAD_NS)
+        interval_ns = self._pace.stretch(REVIEW_NS)
+        review_at = sleeps_until + interval_ns - (sleeps_until - sending.sent_at) % interval_ns
+        wake_at = min(sending.receipt_due, review_at)
+        return replace(sending, wake_at=wake_at, sleeps_until=sleeps_until)
 
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -276,8 +313,8 @@ class LetterOutbox:
                 (sending.sending_ns and self._is_thin(posted.destination, now))
                 or self._waits_for_contact(posted.destination, now)
             ):
-                wake_at = min(sending.receipt_due, now + self._pace.stretch(REVIEW_NS))
-                self._sending[posted.letter.id] = replace(sending, wake_at=wake_at)
+                trip_ns = self._trip_ns(posted.destination, now)
+                self._sending[posted.letter.id] = self._with_next_review(sending, trip_ns, now)
             else:
                 effects += self._send(sending, now)
         return effects
@@ -286,8 +323,11 @@ class LetterOutbox:
         """Return whether there is no route to a node, or only a slow one that waits for a
         contact.
         """
-        trip_ns = self._router.delays_from(self._me, now).get(destination)
+        trip_ns = self._trip_ns(destination, now)
         return trip_ns is None or TRANSFER.is_gap(trip_ns)
+
+    def _trip_ns(self, destination: NodeId, now: Instant) -> Duration | None:
+        return self._router.delays_from(self._me, now).get(destination)
 
     def _is_thin(self, node: NodeId, now: Instant) -> bool:
         return self._rates.slowest_bps(node, now) < THIN_BPS
@@ -303,7 +343,7 @@ class LetterOutbox:
             # If only the date has passed, the clock has jumped and may yet be set right.
             if (until := max(ends_at, sending.awaited_until)) <= now:
                 return self._settle(sending, "expired")
-            self._sending[letter.id] = replace(sending, wake_at=until, lost=False)
+            self._sending[letter.id] = replace(sending, wake_at=until, lost=False, sleeps_until=0)
             return []
         self._forget_packet(sending)
         packet = self._ids.next(now)
@@ -317,16 +357,18 @@ class LetterOutbox:
         awaited_until = sending.awaited_until
         if there < ends_at and PROMPT.is_gap(back - now):
             awaited_until = max(awaited_until, late_at + PASS_TOLERANCE_NS)
-        wake_at = min(receipt_due, now + self._pace.stretch(REVIEW_NS))
-        self._sending[letter.id] = LetterInTransit(
+        sent = LetterInTransit(
             sending.posted,
             packet,
-            wake_at,
-            tries,
-            receipt_due,
+            wake_at=receipt_due,
+            tries=tries,
+            receipt_due=receipt_due,
             awaited_until=awaited_until,
             sending_ns=sending_ns,
+            sent_at=now,
         )
+        trip_ns = self._trip_ns(destination, now) if TRANSFER.is_gap(there - now) else 0
+        self._sending[letter.id] = self._with_next_review(sent, trip_ns, now)
         self._letter_of_packet[packet] = letter.id
         payload = protocols.LETTER.encode(self._with_order(sending.posted))
         lifetime_ns = expires_at - now
@@ -380,7 +422,7 @@ class LetterOutbox:
         wake_at = min(now + backoff_ns, self._ends_at(sending.posted))
         if sending.awaited_until:
             wake_at = max(wake_at, now)
-        waiting = replace(sending, packet=None, wake_at=wake_at, receipt_due=0)
+        waiting = replace(sending, packet=None, wake_at=wake_at, receipt_due=0, sleeps_until=0)
         self._sending[sending.posted.letter.id] = waiting
         return []
 

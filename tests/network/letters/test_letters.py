@@ -110,15 +110,38 @@ class ContactRouter(PlanRouter):
 
 def test_a_letter_is_sent_again_when_another_route_opens_before_the_contact() -> None:
     """The receipt may have been lost, and the original route's contact may be minutes away."""
+    a, router = waiting_letter(600)
+    router.wait_ns = 0
+    a.machine.handle(RoutesChanged(), T0 + 70 * SECOND)
+    at, repeated = a.wake()
+    assert (at, len(repeated)) == (T0 + 70 * SECOND + outbox_module.ROUTE_BACK_NS, 1)
+
+
+def waiting_letter(wait_s: int) -> tuple[LetterNode, ContactRouter]:
     a = LetterNode(A)
     router = ContactRouter(A)
     a.machine.outbox._router = router
-    router.wait_ns = 600 * SECOND
+    router.wait_ns = wait_s * SECOND
     assert len(a.post("x")) == 1
-    assert a.wake() == (T0 + REVIEW_NS, [])  # there is still no other route
-    router.wait_ns = 0
-    at, repeated = a.wake()
-    assert (at, len(repeated)) == (T0 + 2 * REVIEW_NS, 1)
+    return a, router
+
+
+def test_a_letter_sleeps_until_its_pass_and_is_not_repeated_when_that_begins() -> None:
+    a, router = waiting_letter(630)
+    for elapsed_s in (100, 630):
+        router.wait_ns = (630 - elapsed_s) * SECOND
+        a.machine.handle(RoutesChanged(), T0 + elapsed_s * SECOND)
+        assert a.machine.next_deadline() == T0 + 640 * SECOND
+
+
+def test_a_sleeping_letter_misses_no_review_that_would_find_an_earlier_pass() -> None:
+    for pass_s in range(20, 400, 3):
+        a, router = waiting_letter(3_000)
+        router.wait_ns = (pass_s - 7) * SECOND
+        a.machine.handle(RoutesChanged(), T0 + 7 * SECOND)
+        reviews = itertools.count(T0 + REVIEW_NS, REVIEW_NS)
+        useful = next(at for at in reviews if at >= T0 + (pass_s - 10) * SECOND)
+        assert a.machine.next_deadline() in (useful - REVIEW_NS, useful)
 
 
 def test_promises_follow_the_row_that_holds_them() -> None:
