@@ -13,6 +13,7 @@ from collections.abc import Callable
 from rich.console import Console
 
 from tests.bench import (
+    alerts,
     beacon_loss,
     broadcast,
     busy_gossip,
@@ -23,6 +24,7 @@ from tests.bench import (
     episodes,
     executor,
     full,
+    idle_groups,
     job_times,
     kernel,
     laser_chains,
@@ -30,6 +32,7 @@ from tests.bench import (
     load,
     local_links,
     local_start,
+    lone_job,
     million,
     model_shapes,
     moving_clients,
@@ -125,6 +128,9 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
     "quiet-releases": quiet.compare,
     "wide-releases": wide.compare,
     "counter-releases": counter.compare,
+    "alerts": alerts.show,
+    "idle-groups": idle_groups.show,
+    "job-releases": lone_job.compare,
     "local-links": local_links.compare,
     "local-releases": local_start.compare,
 }
