@@ -65,7 +65,7 @@ async def serve_connection(app: ASGIApp, stream: trio.abc.Stream) -> None:
 
 async def _next_request(http: h11.Connection, stream: trio.abc.Stream) -> object:
     """Return the event that starts the next request, or raise `TooSlowError` after `HEAD_S`."""
-    with trio.move_on_after(HEAD_S - _LAST_READ_S):
+    with suppress(trio.TooSlowError), trio.fail_after(HEAD_S - _LAST_READ_S):
         return await _next_event(http, stream)
     with trio.fail_after(_LAST_READ_S):
         return await _next_event(http, stream)
