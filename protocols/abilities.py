@@ -185,8 +185,20 @@ Any other node remembers their refusals for as long as it holds the run, so the 
 TURN_ANSWERS = Ability(V8, is_assumed=True)
 """The node gives the turns of a service `$MESHD_ANSWERS`, and reports what they write there."""
 
+STATE_ROWS = Ability(V9)
+"""The node finds a small state of a service in the rows of its record, and needs no blob."""
+
 RESIDENT_PROGRAMS = Ability(V9, is_assumed=True)
 """The node understands `ResidentOrder`."""
+
+SLEEPING_GROUPS = Ability(V9)
+"""The node understands `AppendRows.sleep_ns`, and wakes its groups when a member is in doubt."""
+
+RESTING_LEASES = Ability(V9)
+"""The node understands `Renew.is_resting`."""
+
+LASTING_BEACONS = Ability(V9)
+"""The node honours a beacon's hold time for up to five minutes instead of one."""
 
 TOKEN_REVOCATION = Ability(V6)
 """The node refuses revoked tokens."""

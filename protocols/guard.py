@@ -68,7 +68,7 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     `version` is a probe, which only asks what the follower has stored.
     """
 
-    optional_items = 5
+    optional_items = 6
 
     job: Job_
     term: Term
@@ -100,12 +100,14 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     """The member that is to start an election at once because the sender resigns, or None."""
     base_term: Term | None = None
     """The term of `base` if it is an earlier one (Raft's `prevLogTerm`), or else None."""
+    sleep_ns: Nanoseconds | None = None
+    """The time for which the leader offers to send no further heartbeat, or None."""
 
 
 class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """A follower's reply to `AppendRows`, which reports the state that it has on disk."""
 
-    optional_items = 5
+    optional_items = 6
 
     job: Job_
     term: Term
@@ -133,6 +135,8 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """The incarnation that the leader must admit before this follower counts, or None."""
     copying: bool | None = None
     """True if the follower is a learner whose copy of the blobs is making progress, else None."""
+    sleep_ns: Nanoseconds | None = None
+    """The offered time by which the follower has extended its election timeout, or None."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="leading"):

@@ -77,6 +77,9 @@ ANSWERS_VARIABLE = "MESHD_ANSWERS"
 ANSWERS_BYTES_MAX = 16_384
 """Maximum size of the file with the answers of one turn of a service."""
 
+ANSWERS_OVERFLOW = f"has more than {ANSWERS_BYTES_MAX:,} bytes"
+"""The words by which a "bad-answers" failure, from any release, says that the file is too large."""
+
 TURN_STDERR_MAX = 2_048
 """Maximum number of characters that are reported from the end of a turn's standard error."""
 
@@ -314,10 +317,12 @@ class Leased(msgspec.Struct, frozen=True, array_like=True):
     """Whether the shard is part of a pipeline and is still waiting for `InputsReady`."""
 
 
-class Renew(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
+class Renew(LastFieldOptional, frozen=True, tag="renew"):
     """A holder's periodic heartbeat to a coordinator, which extends the leases that it lists."""
 
     leases: Annotated[tuple[Leased, ...], Meta(max_length=SHARDS_RENEWED_MAX)]
+    is_resting: bool | None = None
+    """True if the holder will renew these leases rarely while nothing fails, or else None."""
 
 
 class NotLeader(msgspec.Struct, frozen=True, array_like=True, tag="heirs"):

@@ -71,6 +71,7 @@ from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
 from sim.invariants.silences import SurvivingRuns
 from sim.invariants.sky import SkyAgreement
+from sim.invariants.sleep import WatchfulSleep
 from sim.invariants.slots import MakingWay, SlotUse
 from sim.invariants.standing import StandingResults
 from sim.invariants.standing_outcomes import StandingOutcomes
@@ -97,6 +98,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     EndingJobs,
     ChildResults,
     ReplicationSafety,
+    WatchfulSleep,
     StageInputs,
     ReusedOutputs,
     CheckpointOwnership,

@@ -276,7 +276,7 @@ class Scheduler:
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
     def _new_runner(self, context: NodeContext, policy: WorkPolicy) -> ShardRunner:
-        return ShardRunner(
+        runner = ShardRunner(
             context,
             policy=policy,
             trust=self._trust,
@@ -285,6 +285,8 @@ class Scheduler:
             gaps=self.gaps,
             forecast_end=self.loads.forecast_end,
         )
+        runner.beacon_publisher.may_hold_long = self.loads.may_hold_beacons_long
+        return runner
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
         """Return the handlers by message type. Any other type is a report on a shard."""
@@ -452,8 +454,14 @@ class Scheduler:
         self._deadlines.clear()
         self.gaps.clear()
         self.runner.renewals.on_routes_changed(now)
+        self._review_idle(now)
         # A new contact plan can change the sunlight on which the last power report rests.
         return self._beacon(now) if self.runner.beacon_publisher.reports_power else []
+
+    def _review_idle(self, now: Instant) -> None:
+        """Show a new verdict, presence or route to the parts that have no timer to notice it."""
+        self.replicator.review_sleep(now)
+        self.coordinator.leases.grants.resting.review(now)
 
     def _on_clock_jump(self, by_ns: Duration) -> None:
         self._ahead_ns += by_ns
@@ -496,6 +504,7 @@ class Scheduler:
                 self.loads.exclude(node)
                 return []
             case VerdictChanged(node=node, verdict=verdict):
+                self._review_idle(now)
                 effects = runner.on_verdict(node, verdict, now)
                 return [*effects, *coordinator.on_verdict(node, verdict, now)]
             case JobSubmitted() | JobRetried() | JobCancelled() | JobForgotten():
@@ -570,6 +579,7 @@ class Scheduler:
         if replica is None or self._coordinated(job) is not None:
             by = None if user is None else Requester(self._me, user)
             return self.coordinator.cancel(job, now, by)
+        self.replicator.rouse(job, now)
         request = CancelRequest(job, replica.raft.hard_state.ends_at, user)
         nodes = (
             node
@@ -680,6 +690,7 @@ class Scheduler:
                 issued_at = clocks.local_time(author, issued_at)
                 self.loads.set_idle_beacon(author, presence.idle, issued_at)
                 self.runner.renewals.review_quiet(now)
+                self._review_idle(now)
         self.runner.beacon_publisher.set_known(self.loads.idle_beacon(self._me))
 
     # --- messages -------------------------------------------------------------------------------

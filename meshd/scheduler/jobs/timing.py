@@ -1,6 +1,6 @@
 """The durations on which the roles of a job must agree."""
 
-from protocols.types import MILLISECOND, SECOND, Instant
+from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 
 BATCH_NS = 50 * MILLISECOND
 """Target run time of a batch per slot, and the longest run time of a shard that is batched.
@@ -10,6 +10,13 @@ It is also the longest that a node delays a result in order to report it with ot
 
 FETCH_NS = 60 * SECOND
 """Timeout for fetching one of a job's blobs, such as an input, a checkpoint or a result."""
+
+LONG_LEASE_NS = 30 * SECOND
+"""Lease duration for a shard that is estimated at `LONG_SHARD_NS` or more.
+
+Its renewals would otherwise be most of a mesh's traffic. A dead holder is still noticed at once.
+It is also the longest that a quiet lease lasts without a renewal (see `QUIET_SHARD_NS`).
+"""
 
 QUIET_SHARD_NS = 10 * SECOND
 """Expected run time from which a shard may get a quiet lease, which is renewed rarely.
@@ -30,6 +37,13 @@ QUIET_EXTENSION_NS = 7 * SECOND // 2
 """Time for which a quiet lease lasts after a review that has found its holder in contact.
 
 Neighbours notice a failure in about 2 s, so the sum is within the usual lease duration.
+"""
+
+RESTING_LEASE_NS = 5 * MINUTE
+"""Duration of a resting lease, for which a holder asks once its shards have run long undisturbed.
+
+Like a quiet lease, it relies on the failure detector, but its coordinator sets no timer to consult
+it. At the first sign of trouble, the coordinator shortens the lease and the holder renews it.
 """
 
 

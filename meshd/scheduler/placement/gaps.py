@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from meshd.core import PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
+from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT, PROMPT
 from meshd.scheduler.placement.messenger import JOB_PORT
@@ -32,12 +33,15 @@ class Gaps:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
+        self._rates = RouteRates(me, router)
         self._since: Instant = 0
         self._bounds: dict[NodeId, Instant | None] = {}
+        self._intermittent: tuple[Instant, dict[NodeId, bool]] = (0, {})
 
     def clear(self) -> None:
         """Discard the predictions, because routes have changed."""
         self._bounds.clear()
+        self._intermittent = (0, {})
 
     def latest_arrival(self, node: NodeId, now: Instant) -> Instant | None:
         """Return by when a message of the next seconds arrives, or None if it meets no long gap."""
@@ -68,7 +72,12 @@ class Gaps:
 
     def is_intermittent(self, node: NodeId, now: Instant) -> bool:
         """Return whether passes connect this node and another."""
-        return self._router.is_intermittent(node, now)
+        if self._intermittent[0] != now:  # One message may concern a thousand leases.
+            self._intermittent = (now, {})
+        known = self._intermittent[1]
+        if node not in known:
+            known[node] = self._router.is_intermittent(node, now)
+        return known[node]
 
     def presence_if_in_contact(self, node: NodeId, now: Instant) -> Instant | None:
         """Return `Directory.presence_at`, or None if a node is suspected or has no prompt route."""
@@ -76,6 +85,25 @@ class Gaps:
         if node in router.directory.verdicts or not router.is_reachable(node, now, PROMPT):
             return None
         return router.directory.presence_at(node)
+
+    def is_watched(self, node: NodeId, now: Instant) -> bool:
+        """Return whether the failure detector would report the loss of a node within seconds.
+
+        News of a failure travels only a few hops in a lattice, and late over passes or thin links.
+        """
+        if self._router.gossip_hops is not None or self._rates.slowest_bps(node, now) < THIN_BPS:
+            return False
+        return not self.is_intermittent(node, now)
+
+    def epochs(self, node: NodeId, now: Instant) -> tuple[Instant | None, Instant] | None:
+        """Return the presences of this node and a watched one in contact, or else None.
+
+        While the result stays the same, neither has restarted or has had to refute a suspicion.
+        """
+        theirs = self.presence_if_in_contact(node, now)
+        if theirs is None or not self.is_watched(node, now):
+            return None
+        return self._router.directory.presence_at(self._me), theirs
 
     def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)

@@ -39,7 +39,10 @@ the old one again.
 """
 
 BEACON_HOLD_MAX_NS = MINUTE
-"""Longest hold time of a beacon. It bounds how long a node that misses the next one is misled."""
+"""Longest usual hold time. It bounds how long a node that misses the next beacon is misled."""
+
+LASTING_HOLD_MAX_NS = 5 * MINUTE
+"""Longest hold time of a beacon whose node has been steadily busy for twice that time."""
 
 FORECAST_SPAN_NS = HOUR
 """Interval at which a node renews its forecast if its power does not become ample."""
@@ -86,6 +89,10 @@ class BeaconPublisher:
         """The time from which a beacon travels no farther than the one that will replace it."""
         self._must_repeat = False
         """Whether the last beacon cut a hold time short, and is sent twice in case it is lost."""
+        self._steady_since: Instant = 0
+        """The time from which all beacons have had a hold time and as many running shards."""
+        self.may_hold_long: Callable[[], bool] = lambda: False
+        """Returns whether all other nodes honour `LASTING_HOLD_MAX_NS`."""
 
     @property
     def reports_power(self) -> bool:
@@ -148,7 +155,8 @@ class BeaconPublisher:
             self.publish_at = None
             return []
         due = self.publish_at
-        if due is None or self._has_changed(current) or (self._hold_ns and not may_hold()):
+        is_honoured = self.may_hold_long if self._hold_ns > BEACON_HOLD_MAX_NS else may_hold
+        if due is None or self._has_changed(current) or (self._hold_ns and not is_honoured()):
             soonest = self._published_at + gap_ns
             due = soonest if due is None else min(due, soonest)
         self.publish_at = due
@@ -188,12 +196,16 @@ class BeaconPublisher:
         if last is not None and (last.hold_ns or not is_routine(last, self._known)):
             self._may_hold_from = now + CORRECTION_NS
         self._must_repeat = self._held_until > now + BEACON_PERIOD_NS and current != last
+        if not self._hold_ns or last is None or last.running != current.running:
+            self._steady_since = now
+        is_lasting = now - self._steady_since >= 2 * LASTING_HOLD_MAX_NS and self.may_hold_long()
+        hold_max_ns = LASTING_HOLD_MAX_NS if is_lasting else BEACON_HOLD_MAX_NS
         self._hold_ns = 0
         is_steady = current.wait_ns >= BEACON_PERIOD_NS and not current.queued
         if is_steady and now >= self._may_hold_from and is_routine(current, self._known):
             hold_ns = round(current.wait_ns / BEACON_PERIOD_NS) * BEACON_PERIOD_NS
-            self._hold_ns = min(hold_ns, BEACON_HOLD_MAX_NS) if may_hold() else 0
-        earlier = min(self._held_until, now + BEACON_HOLD_MAX_NS)  # The clock may have gone back.
+            self._hold_ns = min(hold_ns, hold_max_ns) if may_hold() else 0
+        earlier = min(self._held_until, now + LASTING_HOLD_MAX_NS)  # The clock may have gone back.
         self._held_until = max(earlier, now + self._hold_ns) if self._hold_ns else earlier
 
     def _keep_until_end(self, forecast: PowerForecast) -> None:

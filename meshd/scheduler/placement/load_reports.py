@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from meshd.core.roster import EMPTY_ROSTER, Roster
 from meshd.orbits.sunlight import LAST
 from meshd.routing.router import Router
-from meshd.scheduler.placement.load_beacon import BEACON_HOLD_MAX_NS, predicted
+from meshd.scheduler.placement.load_beacon import LASTING_HOLD_MAX_NS, predicted
 from meshd.scheduler.placement.reported_load import NodeLoad, with_bid
 from protocols.job import Bid
 from protocols.record import Beacon
@@ -167,4 +167,4 @@ class LoadReports:
 
 def _held_until(load: NodeLoad) -> Instant:
     """Return the end of a beacon's hold time, or its time of issue if it has none."""
-    return load.issued_at + min(load.beacon.hold_ns or 0, BEACON_HOLD_MAX_NS)
+    return load.issued_at + min(load.beacon.hold_ns or 0, LASTING_HOLD_MAX_NS)

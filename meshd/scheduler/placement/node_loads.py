@@ -279,6 +279,10 @@ class LoadTable:
         """Return whether this node may give its beacons a hold time instead of repeating them."""
         return self._all_support(abilities.HELD_BEACONS)
 
+    def may_hold_beacons_long(self) -> bool:
+        """Return whether that hold time may exceed a minute."""
+        return self._all_support(abilities.LASTING_BEACONS)
+
     def _all_support(self, ability: abilities.Ability) -> bool:
         """Return whether every member that is not declared dead has an ability."""
         directory = self._router.directory

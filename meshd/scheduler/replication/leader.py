@@ -58,6 +58,7 @@ class FollowerProgress:
     """Time of the follower's latest reply, or the time it was added if it has not replied.
 
     It is `SUSPENDED` while the follower is quiescent, since it then answers for all groups at once.
+    While the follower sleeps, it is the end of that sleep.
     """
     since: Instant
     """Time at which the leader began sending to this follower."""

@@ -90,7 +90,7 @@ class LeaderQuiescence:
 
     def offer(self, raft: RaftNode, node: NodeId, append: AppendRows, now: Instant) -> AppendRows:
         """Return an append with an offer of quiescence, if its receiver needs nothing more."""
-        if append.rows or not _is_up_to_date(raft, node) or not self._is_eligible(node, now):
+        if append.rows or not is_up_to_date(raft, node) or not self._is_eligible(node, now):
             return append
         session = self._session(node, now)
         session.offered[raft.job] = raft.hard_state
@@ -105,7 +105,7 @@ class LeaderQuiescence:
         if session is None or reply.session is None or raft.job not in session.offered:
             return
         self._on_heard(node, reply.session, now)
-        if session.offered[raft.job] == raft.hard_state and _is_up_to_date(raft, node):
+        if session.offered[raft.job] == raft.hard_state and is_up_to_date(raft, node):
             progress = raft.followers[node]
             progress.next_send_at = progress.heard_at = SUSPENDED
             self._start_heartbeats(node, session, now)
@@ -252,7 +252,7 @@ class FollowerQuiescence:
     ) -> None:
         """Accept the offer in an append that `raft` has handled, by marking its reply."""
         is_current = raft.hard_state.held == (append.term, append.version)
-        if append.session is None or not is_current or not _can_wait_for(raft, leader):
+        if append.session is None or not is_current or not can_wait_for(raft, leader):
             return
         number = self.on_heartbeat(leader, append.session, now)
         self._sessions[leader].quiescent[raft.job] = raft
@@ -286,7 +286,7 @@ class FollowerQuiescence:
                 session.number = self._new_number(now)
             elif raft.election_at != SUSPENDED:
                 del session.quiescent[raft.job]
-            elif not _can_wait_for(raft, leader):
+            elif not can_wait_for(raft, leader):
                 self._resume(session, [raft.job], now)
                 session.number = self._new_number(now)
 
@@ -330,7 +330,7 @@ class FollowerQuiescence:
             self._on_resumed(job, now)
 
 
-def _is_up_to_date(raft: RaftNode, node: NodeId) -> bool:
+def is_up_to_date(raft: RaftNode, node: NodeId) -> bool:
     """Return whether a leader has nothing left to tell a voting follower of a running job."""
     progress = raft.followers.get(node)
     state = raft.hard_state
@@ -339,7 +339,7 @@ def _is_up_to_date(raft: RaftNode, node: NodeId) -> bool:
     return raft.is_committed and progress.holds(state.held) and progress.has_blobs
 
 
-def _can_wait_for(raft: RaftNode, leader: NodeId) -> bool:
+def can_wait_for(raft: RaftNode, leader: NodeId) -> bool:
     """Return whether a member follows `leader`, and needs its timer only to replace that node."""
     state = raft.hard_state
     is_follower = state.voice == leader and state.term == state.held.term and not raft.is_leader

@@ -21,6 +21,7 @@ from meshd.core import (
     OwnerKind,
     Persist,
     ServiceUpdateWanted,
+    WriteBlob,
 )
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
@@ -30,7 +31,7 @@ from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.job_keys import check_keys
 from meshd.scheduler.services.blob_leases import BlobLeases
-from meshd.scheduler.services.caller import CALLS_MAX, SendMessage, remember
+from meshd.scheduler.services.caller import CALLS_MAX, POLL_NUMBER, SendMessage, remember
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import TRIAL_WAIT_NS, GuardedServices
 from meshd.scheduler.services.guarded.logs import LeaderLog
@@ -97,6 +98,8 @@ class CallServer:
         """The services that this node knew before its restart, in which it lost their logs."""
         self._pending: dict[tuple[NodeId, int], tuple[ServiceCall, _Decision]] = {}
         """The calls that wait for a commit, by their caller and number."""
+        self._searches: dict[tuple[NodeId, int], ServiceCall] = {}
+        """The searches that wait for a woken leader to hear a quorum, by the same key."""
         self._loading: dict[Cid, list[tuple[NodeId, ServiceReply]]] = {}
         """The replies that wait for the first bytes of a state, each with its receiver."""
 
@@ -124,10 +127,9 @@ class CallServer:
 
     def on_loaded(self, cid: Cid, data: bytes | None, now: Instant) -> list[Effect]:
         """Send the replies that have waited for the first bytes of a state."""
-        head = data and data[:HEAD_BYTES_MAX]
         effects: list[Effect] = []
         for node, reply in self._loading.pop(cid, ()):
-            effects += self._send(node, replace(reply, head=head, is_cut=head != data), now)
+            effects += self._send(node, _with_head(reply, data), now)
         return effects
 
     def on_change(self, group: ServiceGroup, now: Instant) -> list[Effect]:
@@ -148,6 +150,8 @@ class CallServer:
                 effects += self._reply(key[0], call, reply, now)
             if reply or group.leader != self._me:
                 del self._pending[key]
+        for (source, _), call in list(self._searches.items()):
+            effects += self._answer_search(source, call, now)
         return effects
 
     # --- any node -------------------------------------------------------------------------------
@@ -155,9 +159,23 @@ class CallServer:
     def _on_find(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         if call.origin:
             reply = ServiceReply(call.number, started=self._started_by(call.origin))
-        else:
-            reply = ServiceReply(call.number, services=self._find(call, now))
-        return self._send(source, reply, now)
+            return self._send(source, reply, now)
+        if call.number != POLL_NUMBER:
+            for group in self._sought(call):
+                self._guarded.rouse(group, now)
+        return self._answer_search(source, call, now)
+
+    def _answer_search(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
+        """Answer a search, unless a leader must first learn whether it was deposed in its sleep."""
+        if any(group.is_sought for group in self._sought(call)):
+            remember(self._searches, (source, call.number), call, CALLS_MAX)
+            return []
+        self._searches.pop((source, call.number), None)
+        return self._send(source, ServiceReply(call.number, services=self._find(call, now)), now)
+
+    def _sought(self, call: ServiceCall) -> list[ServiceGroup]:
+        group = self._guarded.find(call.service)
+        return [group] if group else self._guarded.named(call.service)[:NAMESAKES_MAX]
 
     def _on_keep(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         if call.state and (source == self._me or call.state in self.leases):
@@ -165,9 +183,7 @@ class CallServer:
         return []
 
     def _find(self, call: ServiceCall, now: Instant) -> tuple[ServiceStatus, ...]:
-        group = self._guarded.find(call.service)
-        groups = [group] if group else self._guarded.named(call.service)[:NAMESAKES_MAX]
-        found = [self.status(each, now) for each in groups]
+        found = [self.status(each, now) for each in self._sought(call)]
         if call.is_extended and (service := self.unguarded(call.service)):
             found.insert(0, self._unguarded_status(service, now))
         return tuple(replace(each, tenures=()) for each in found[:NAMESAKES_MAX])
@@ -212,7 +228,8 @@ class CallServer:
             message = f"it takes no turn until it has found {definition.guardians} guardians"
             status = replace(status, message=message)
         service = self._guarded.led(group.id)
-        if service is None or group.is_stopped or not group.has_quorum(now):
+        is_leading = not (group.is_stopped or group.sleep.is_in_doubt)
+        if service is None or not is_leading or not group.has_quorum(now):
             return status
         turns = status_of(service, router, self._guarded.passes, now)
         return replace(
@@ -315,7 +332,8 @@ class CallServer:
         """Return the reply with a service's status and its latest state."""
         status = self.status(group, now)
         latest = group.newest.latest
-        if call.wants_state and not status.is_current and latest.state in self._pins:
+        is_here = latest.state in self._pins or latest.state in group.row_states
+        if call.wants_state and not status.is_current and is_here:
             # A lost leader may have acknowledged this turn, so a rescued state must include it.
             status = replace(status, turn=latest.turn, state=latest.state, stored_at=latest.at)
         return _status_reply(call, status)
@@ -444,12 +462,18 @@ class CallServer:
         state = reply.state
         if state is None or reply.head is not None:
             return self._send(node, reply, now)
-        if call.wants_state and reply.answer is None and state in self._pins:
-            is_short = 0 < self._pins.sizes.get(state, 0) <= HEAD_BYTES_MAX
-            if call.verb == "show" or not is_short:
-                self.leases.grant((state,), now)
+        group = self._guarded.find(call.service)
+        data = group.row_states.get(state) if group else None
+        size = self._pins.sizes.get(state, 0) if data is None else len(data)
+        is_fetched = call.wants_state and reply.answer is None
+        is_fetched &= call.verb == "show" or not 0 < size <= HEAD_BYTES_MAX
+        if is_fetched and (state in self._pins or data is not None):
+            self.leases.grant((state,), now)
+        if data is not None and not is_fetched:
+            return self._send(node, _with_head(reply, data), now)
         self._loading.setdefault(state, []).append((node, reply))
-        return [LoadBlob(state, HEAD_BYTES_MAX + 1)]
+        writes = [] if data is None or state in self._pins else [WriteBlob(state, 0, data, size)]
+        return [*writes, LoadBlob(state, HEAD_BYTES_MAX + 1)]
 
 
 _NODE_HANDLERS = {"find": CallServer._on_find, "keep": CallServer._on_keep}
@@ -508,6 +532,11 @@ def _program(call: ServiceCall) -> JobSpec:
 
 def _status_reply(call: ServiceCall, status: ServiceStatus) -> ServiceReply:
     return ServiceReply(call.number, services=(status,), turn=status.turn, state=status.state)
+
+
+def _with_head(reply: ServiceReply, state: bytes | None) -> ServiceReply:
+    head = state and state[:HEAD_BYTES_MAX]
+    return replace(reply, head=head, is_cut=head != state)
 
 
 def _with_program(reply: ServiceReply, spec: JobSpec) -> ServiceReply:

@@ -80,6 +80,19 @@ def gap_waits(**predictions: Any) -> GapWaits:
     return GapWaits(NO_GAPS._replace(**predictions))
 
 
+class TrustingWatch:
+    """A failure detector that never notices anything."""
+
+    def can_sleep(self, node: NodeId) -> bool:
+        return True
+
+    def epochs(self, node: NodeId, now: int) -> object:
+        return 1
+
+    def route_ends_at(self, node: NodeId, now: int) -> None:
+        return None
+
+
 class Member:
     """The member `a`, which persists its output as `JobReplicator` does.
 

@@ -26,11 +26,13 @@ from meshd.scheduler.replication import state as raft_state
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.replication.sleep import GroupSleep
 from meshd.scheduler.replication.state import NO_STATE, RaftOutput, StateVersion, hard_states
 from protocols.guard import TERM_MAX, RaftMessage, RequestVote
 from protocols.types import HOUR, Cid, JobId, NodeId
 from tests.scheduler.replication.raft_member import (
     SEALED_KEY,
+    TrustingWatch,
     blob_named,
     blobs_in,
     configured,
@@ -99,6 +101,8 @@ class Bounds:
     """The nodes that may hand the lead over to a successor."""
     has_parts: bool = False
     """Whether each row travels in a message of its own."""
+    sleeps: bool = False
+    """Whether each heartbeat offers sleep, from which a false alarm may wake any member."""
 
 
 class Led(NamedTuple):
@@ -161,6 +165,7 @@ class Guardian:
     disk: dict[str, bytes] = field(default_factory=dict)
     blobs: tuple[Cid, ...] = ()
     starts: int = 0
+    sleeps: bool = False
 
     def start(self) -> None:
         self.starts += 1
@@ -168,6 +173,7 @@ class Guardian:
         incarnation = GuardianMemory(self.starts).incarnation_for(JobId("job"))
         config = configured(incarnation=incarnation, founders=lambda: founders, hands_over=True)
         self.raft = RaftNode(self.name, JobId("job"), config)
+        self.sleep = GroupSleep(self.raft, TrustingWatch())
         if self.disk:
             rows = {key: value for key, value in sorted(self.disk.items()) if key != HEAD_KEY}
             self.raft.restore(hard_states.decode(self.disk[HEAD_KEY]), rows, NOW)
@@ -181,6 +187,8 @@ class Guardian:
         copies |= {id(progress): copy(progress) for progress in raft.followers.values()}
         twin = copy(self)
         twin.raft = deepcopy(raft, copies)
+        if self.sleeps:
+            twin.sleep = deepcopy(self.sleep, copies)
         return twin
 
     def receive(self, source: NodeId, message: RaftMessage) -> RaftOutput:
@@ -188,7 +196,7 @@ class Guardian:
             request = replace(message, incarnation=self.founders.get(self.name))
             if GuardianMemory(self.starts).proves_absence(request):
                 self.raft.vouch(2 * NOW)
-        return self.raft.on_message(source, message, NOW)
+        return (self.sleep if self.sleeps else self.raft).on_message(source, message, NOW)
 
     def act(self, action: str) -> RaftOutput:
         raft = self.raft
@@ -197,6 +205,9 @@ class Guardian:
                 for progress in raft.followers.values():
                     progress.next_send_at = NOW
                 return raft.wake(NOW)
+            case ["alarm"]:
+                self.sleep.rouse(NOW)
+                return RaftOutput()
             case ["create"]:
                 return raft.bootstrap({"job": b"job"}, 2 * NOW, NOW, tuple(self.founders))
             case ["resign"]:
@@ -238,6 +249,8 @@ class Guardian:
             yield "timer"
         if self.name in bounds.faulty:
             yield from ("restart", "wipe")
+        if self.sleep.sleepers:
+            yield "alarm"
         if raft.register.deferred:
             yield "fetch succeeds"
             if self.name in bounds.faulty:
@@ -257,6 +270,8 @@ class Guardian:
         raft = self.raft
         if raft.rows and not raft.has_blobs:  # The job's files arrive together with its rows.
             output = RaftOutput(output.rows).merge(raft.on_blobs_ready())
+        if self.sleeps:
+            output = self._with_sleep(output)
         written = self.disk | output.rows
         self.disk = {key: value for key, value in written.items() if value is not None}
         deferred = raft.register.deferred
@@ -271,6 +286,16 @@ class Guardian:
             each.probes = None
             each.is_quote_sent = True
         return [Sent(self.name, *each) for each in output.messages]
+
+    def _with_sleep(self, output: RaftOutput) -> RaftOutput:
+        """Add offers and reminders to an output, as if all of their delays were over."""
+        sleep = self.sleep
+        output = sleep.on_output(output, NOW)
+        reminders = sleep.on_output(RaftOutput(), 2 * NOW)
+        sleep._active_at = 0
+        sleep._next_offer_at = {}
+        sleep._unheard_since = {}
+        return output.merge(reminders)
 
     def facts(self) -> Iterator[Led | Committed | Read | Incomplete]:
         raft = self.raft
@@ -308,6 +333,7 @@ class Guardian:
             "reused slot": sum(map(str.isupper, history_in(raft.register.committed))) > 1,
             "starved": raft.register.is_starved,
             "handover": self.name != "a" and bool(raft.rows) and state.voice is None,
+            "sleep": len(self.sleep.sleepers) > 1,
             "end": raft.is_job_ended,
         }
         return {name for name, is_true in holds.items() if is_true}
@@ -317,7 +343,8 @@ class Guardian:
         plain = (
             v for k, v in fields if not callable(v) and k not in ("config", "gaps", "admission")
         )
-        return repr((self.starts, sorted(self.disk.items()), *plain))
+        pauses = sorted(self.sleep.pauses.items())
+        return repr((self.starts, sorted(self.disk.items()), pauses, *plain))
 
 
 class RaftModel:
@@ -346,7 +373,7 @@ class RaftModel:
     def _start(self) -> Group:
         bounds = self._bounds
         founders = dict.fromkeys(map(NodeId, bounds.founders), 1)
-        members = [Guardian(NodeId(name), founders) for name in bounds.nodes]
+        members = [Guardian(NodeId(name), founders, sleeps=bounds.sleeps) for name in bounds.nodes]
         for member in members:
             member.start()
         numbers = tuple(map(self._number_member, members))

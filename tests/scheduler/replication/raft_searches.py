@@ -4,7 +4,7 @@ CI runs the small searches as tests, and `make long` runs the large ones with th
 
 Between them, the searches cover lost, repeated and late messages, restarts, one wiped disk,
 learners, joint consensus, states in several parts, a register with slow blobs and sealed parts,
-and a handover.
+a handover, and sleep.
 """
 
 from __future__ import annotations
@@ -79,6 +79,7 @@ SMALL = {
     "sealed": Bounds(opening=SEALED, keys=(SEALED_KEY,), faulty="", candidates="b"),
     "inherited": Bounds(opening=SEALED, keys=(), has_parts=True, faulty="", candidates="b"),
     "handover": Bounds(opening=FORMED, resigning="a", versions=2),
+    "sleep": Bounds(opening=FORMED, sleeps=True, versions=2, faulty="", candidates="b"),
 }
 """The searches that take a few seconds at most, by name."""
 
@@ -96,6 +97,8 @@ LARGE = {
     "register-wipe": replace(SMALL["register"], wipes=1),
     "register-restart": replace(SMALL["register"], restarts=1, faulty="ab"),
     "register-late": replace(SMALL["register"], late=1, faulty=""),
+    "sleep-wipe": replace(SMALL["sleep"], wipes=1, faulty="c"),
+    "sleep-late": replace(SMALL["sleep"], late=1),
     "sealed-turns": replace(SMALL["sealed"], keys=("register",), versions=4),
     "sealed-wipe": replace(SMALL["sealed"], wipes=1, faulty="c"),
     "sealed-restart": replace(SMALL["sealed"], restarts=1, faulty="ab"),

@@ -21,11 +21,13 @@ SITUATIONS = {
     "sealed": {"reused slot"},
     "inherited": {"parts"},
     "handover": {"handover"},
+    "sleep": {"sleep"},
 }
 """What each search must reach besides a takeover, so that its bounds do not make it trivial."""
 
 FOUND_BY = {
     "old_rule": ("wipe", "learner"),
+    "stale_candidate_wins": ("wipe", "sleep"),
     "late_reply_admits": ("late",),
     "two_votes_in_a_term": ("restart",),
     "vote_is_not_stored": ("restart",),

@@ -431,7 +431,7 @@ class JobCoordinator:
                 effects += self._grants.on_accept(job, lease.shard, source, now)
                 self._dispatcher.on_accepted(job, now)
             else:
-                effects += self._grants.on_renewal(job, lease, now)
+                effects += self._grants.on_renewal(job, lease, now, rests=bool(renew.is_resting))
         return persist_first(effects)
 
     def on_bad_receipt(self, source: NodeId, finished: Finished, now: Instant) -> list[Effect]:

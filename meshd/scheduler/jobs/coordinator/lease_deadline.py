@@ -6,7 +6,7 @@ from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PROMPT
-from meshd.scheduler.jobs.timing import QUIET_EXTENSION_NS, QUIET_REVIEW_NS
+from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_EXTENSION_NS, QUIET_REVIEW_NS
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
@@ -21,13 +21,6 @@ SHORT_LEASE_NS = 3 * SECOND // 2
 """Minimum lease duration, used for short shards.
 
 For these, frequent renewals cost less than being slow to notice that the holder has failed.
-"""
-
-LONG_LEASE_NS = 30 * SECOND
-"""Lease duration for a shard that is estimated at `LONG_SHARD_NS` or more.
-
-Its renewals would otherwise be most of a mesh's traffic. A dead holder is still noticed at once.
-It is also the longest that a quiet lease lasts without a renewal (see `QUIET_SHARD_NS`).
 """
 
 LONG_SHARD_NS = 300 * SECOND
@@ -82,7 +75,6 @@ class LeaseDeadlines:
         self._router = router
         self._loads = loads
         self._known: tuple[Instant, dict[tuple[NodeId, Duration], Instant]] = (0, {})
-        self._intermittent: tuple[Instant, dict[NodeId, bool]] = (0, {})
         self._rates = RouteRates(me, router)
         self._backlogs: dict[NodeId, tuple[Instant, Instant]] = {}
         """The start and the end of the period in which offers occupy each holder's thin route."""
@@ -154,12 +146,7 @@ class LeaseDeadlines:
 
     def is_intermittent(self, node: NodeId, now: Instant) -> bool:
         """Return whether passes connect a holder and this node."""
-        if self._intermittent[0] != now:
-            self._intermittent = (now, {})
-        known = self._intermittent[1]
-        if node not in known:
-            known[node] = self._router.is_intermittent(node, now)
-        return known[node]
+        return self._loads.gaps.is_intermittent(node, now)
 
     def presence_of(self, node: NodeId) -> Instant:
         """Return the issue time of a node's latest presence, or 0 if the node is unknown."""
@@ -167,14 +154,8 @@ class LeaseDeadlines:
         return member.issued_at if member else 0
 
     def quiet_presence(self, node: NodeId, now: Instant) -> Instant | None:
-        """Return the presence to which a node's quiet lease is tied, or None if it may have none.
-
-        News of a failure travels only a few hops in a lattice, and late over passes or thin links.
-        """
-        router = self._router
-        if node == self._me or router.gossip_hops is not None:
-            return None
-        if self.thin_allowance_ns(node, now) or self.is_intermittent(node, now):
+        """Return the presence to which a node's quiet lease is tied, or None if it has none."""
+        if node == self._me or not self._loads.gaps.is_watched(node, now):
             return None
         return self._loads.gaps.presence_if_in_contact(node, now)
 

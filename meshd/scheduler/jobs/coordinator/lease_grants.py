@@ -24,7 +24,6 @@ from meshd.scheduler.jobs.coordinator.held_inputs import HeldInputs
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_deadline import (
     LEASE_NS,
-    LONG_LEASE_NS,
     LONG_SHARD_NS,
     OVERDUE_NS,
     TASK_LEASE_NS,
@@ -32,6 +31,7 @@ from meshd.scheduler.jobs.coordinator.lease_deadline import (
     lease_length_ns,
 )
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent
+from meshd.scheduler.jobs.coordinator.resting_leases import RestingLeases
 from meshd.scheduler.jobs.coordinator.returning_holders import ReturnedRun
 from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, Cause, Setback
 from meshd.scheduler.jobs.coordinator.store import JobStore
@@ -39,7 +39,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.states import Phase
-from meshd.scheduler.jobs.timing import QUIET_SHARD_NS
+from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_SHARD_NS, RESTING_LEASE_NS
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
@@ -115,6 +115,7 @@ class LeaseGrants:
         self._replicator = replicator
         self._constraints = PlacementConstraints(router)
         self._deadlines = LeaseDeadlines(me, router, loads)
+        self.resting = RestingLeases(loads.gaps, store, self._set_timer)
         self._checkpoints = checkpoints
         self.messenger = JobMessenger(me, PacketLabel.LEASES, context.pace)
         self._held_inputs = held_inputs
@@ -350,7 +351,7 @@ class LeaseGrants:
         quiet = set()
         for shard, row in job.rows_held():
             self._loads.on_ended(row.holder or self._me, (job.name, shard))
-            if row.holder and job.watches[shard].quiet_presence is not None:
+            if row.holder and job.watches[shard].is_renewed_rarely:
                 quiet.add(row.holder)
         redirect = NotLeader(job.name, self._leaders(job.name))
         told = sorted(quiet) if redirect.guardians else ()
@@ -396,6 +397,8 @@ class LeaseGrants:
         assert row.holder is not None
         watch = job.watches[shard]
         lease_ns = max(LEASE_NS, watch.lease_ns) if row.phase is Phase.FINISHED else watch.lease_ns
+        if watch.resting_presence is not None:
+            lease_ns = self.resting.lease_ns(row.holder, watch.resting_presence)
         if watch.overdue_count and self._router.pace.stretch(lease_ns) < OVERDUE_NS:
             lease_ns = OVERDUE_NS
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
@@ -485,12 +488,16 @@ class LeaseGrants:
         held = ReportJob(job.name, "held", shard, node)
         return [held, *self.start_gang(job, job.gangs.get(shard, ()), now)]
 
-    def on_renewal(self, job: ActiveJob, lease: Leased, now: Instant) -> list[Effect]:
+    def on_renewal(
+        self, job: ActiveJob, lease: Leased, now: Instant, *, rests: bool
+    ) -> list[Effect]:
         """Extend a held shard's lease, and resend `InputsReady` if its holder has missed it."""
         shard = lease.shard
         if job.shards[shard].phase is not Phase.HELD:
             return []
         self.extend(job, shard, now)
+        if rests and job.watches[shard].lease_ns < RESTING_LEASE_NS:
+            self.resting.begin(job, shard, now)
         is_lost = lease.unfed and not job.watches[shard].awaiting_input
         if is_lost and job.watches[shard].inputs != offers.digest_of_inputs(job, shard):
             job.watches[shard].on_inputs(None)  # Either message may be the one that arrives.
@@ -536,6 +543,7 @@ class LeaseGrants:
             if self._redirected == (now, node, claim.job):
                 return []  # One redirect covers all of the node's leases for this job.
             self._redirected = (now, node, claim.job)
+            self._replicator.rouse(claim.job, now)
             return [self.messenger.send(node, NotLeader(claim.job, leaders), now)]
         elif job is None and self._replicator.was_record_removed(claim.job):
             code = JOB_ENDED  # A holder believes "unknown-job" only from its own coordinator.

@@ -30,6 +30,8 @@ class ShardWatch:
     """Issue time of the holder's presence when the lease was granted or last renewed."""
     quiet_presence: Instant | None = None
     """Issue time of the holder's presence to which a quiet lease is tied, or None for any other."""
+    resting_presence: Instant | None = None
+    """Issue time of the holder's presence if the latest renewal lets the lease rest, or None."""
     overdue_count: int = 0
     """Number of times since then that a pass was taken to have held up the renewal."""
     unanswered: Offer | None = None
@@ -66,6 +68,14 @@ class ShardWatch:
     def make_quiet(self, presence_at: Instant) -> None:
         self.quiet_presence = presence_at
 
+    def make_resting(self, presence_at: Instant | None) -> None:
+        self.resting_presence = presence_at
+
+    @property
+    def is_renewed_rarely(self) -> bool:
+        """Whether the holder's next renewal could come too late for a new leader to adopt it."""
+        return self.quiet_presence is not None or self.resting_presence is not None
+
     def on_adopted(self, claimed_epoch: int, lease_ns: Duration, *, awaits_input: bool) -> None:
         """Record that a run of an earlier leader goes on, with inputs that are unknown here."""
         self.claimed_epoch = claimed_epoch
@@ -77,6 +87,7 @@ class ShardWatch:
     def on_renewed(self, presence_at: Instant, now: Instant) -> None:
         self.renewed_at = now
         self.presence_at = presence_at
+        self.resting_presence = None
         self.overdue_count = 0
         self.unanswered = None
 

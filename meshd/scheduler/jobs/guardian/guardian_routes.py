@@ -8,6 +8,7 @@ from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.replication.gap_waits import GapForecast
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS
+from protocols import abilities
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 LINK_SETUP_NS = 2 * SECOND
@@ -15,7 +16,10 @@ LINK_SETUP_NS = 2 * SECOND
 
 
 class GuardianRoutes:
-    """Predicts how long this node's Raft messages travel, and how long they wait for contacts."""
+    """Predicts how long this node's Raft messages travel, and how long they wait for contacts.
+
+    It is also the `PeerWatch` on which sleeping groups rely.
+    """
 
     def __init__(self, me: NodeId, router: Router, gaps: Gaps) -> None:
         self._me = me
@@ -48,6 +52,15 @@ class GuardianRoutes:
         else:
             until = None
         return 0 if until is None else until - at + self._pace.stretch(LINK_SETUP_NS)
+
+    def can_sleep(self, node: NodeId) -> bool:
+        return self._router.directory.supports(node, abilities.SLEEPING_GROUPS)
+
+    def epochs(self, node: NodeId, now: Instant) -> object | None:
+        return self._gaps.epochs(node, now)
+
+    def route_ends_at(self, node: NodeId, now: Instant) -> Instant | None:
+        return self._router.exchange_window(node, now).finish
 
     def _grace_ns(self, node: NodeId, at: Instant) -> Duration:
         """Return for how long the plan may claim a link to `node` that a pass lacks, or 0.

@@ -13,6 +13,12 @@ from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import bottleneck_bps
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.following import START_KEY, early_ns_in
+from meshd.scheduler.jobs.guardian.events import (
+    BecameLeader,
+    LostLeadership,
+    ReplicationEvent,
+    RowsCommitted,
+)
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.ready_rows import blobs_in_order
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, job_row_from
@@ -22,6 +28,7 @@ from meshd.scheduler.replication.copy_progress import CopyProgress
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import RaftNode
 from meshd.scheduler.replication.reconfiguration import CATCH_UP_NS, MembershipChange
+from meshd.scheduler.replication.sleep import GroupSleep
 from meshd.scheduler.replication.state import END_KEY
 from protocols.bounds import SHARDS_MAX
 from protocols.guard import CheckpointAvailable, Version
@@ -50,6 +57,7 @@ class ReplicatedJob:
     """This node's replica of one job: its Raft member, and the blobs needed to take over."""
 
     raft: RaftNode
+    sleep: GroupSleep
     holds: Holds
     local_deadline: Callable[[JobId, Instant], Instant] = lambda job, date: date
     """Returns the mission time at which a job's deadline has surely passed, given its date."""
@@ -144,6 +152,33 @@ class ReplicatedJob:
         if self.membership.wanted < self.full_size and self.accept_by is None and not self.is_short:
             self.membership.wanted = self.full_size
 
+    def take_changes(self, usual_size: int) -> list[ReplicationEvent]:
+        """Return the changes of leadership and the commits that the coordinator has yet to learn.
+
+        Args:
+            usual_size: The number of guardians of a job that asks for no particular number.
+        """
+        raft = self.raft
+        if self.leads and not raft.is_leader:
+            self.leads = False
+            self.accept_by = None
+            self.reported_rows = set()
+            self.reported_version = 0
+            return [LostLeadership(raft.job)]
+        if not raft.has_committed_in_term or self.reported_version == raft.hard_state.settled:
+            return []
+        self.reported_version = raft.hard_state.settled
+        is_new_leader = not self.reported_rows
+        rows = raft.committed_rows(self.reported_rows)
+        self.reported_rows.update(rows)
+        if not is_new_leader:
+            return [RowsCommitted(raft.job, rows)] if rows else []
+        self.leads = True
+        row = job_row_from(raft.rows)
+        self.membership.wanted = row.spec.guardians or usual_size
+        self.needs = GuardianNeeds.from_row(row)
+        return [BecameLeader(raft.job, rows, raft.hard_state.term, self.take_checkpoints())]
+
     def is_election_due(self, now: Instant) -> bool:
         due_at = None if self.raft.is_leader else self.raft.next_deadline()
         return due_at is not None and due_at <= now < self.lapses_at
@@ -152,9 +187,9 @@ class ReplicatedJob:
         followers = self.raft.followers.values()
         is_quiescent = not self.is_short and all(each.heard_at == SUSPENDED for each in followers)
         needs_look = self.leads and not (is_quiescent or self.raft.is_job_ended)
-        look_at = self.membership.look_at if needs_look else None
+        look_at = self.sleep.look_at(self.membership) if needs_look else None
         times = (self.raft.next_deadline(), look_at, self.accept_by, self.fetch_at, self.lapses_at)
-        return min(at for at in times if at is not None)
+        return min(at for at in (*times, self.sleep.remind_at) if at is not None)
 
     def holders(self) -> tuple[NodeId, ...]:
         """Return the members that are known to hold the job and its files, leader first."""

@@ -30,6 +30,8 @@ class ReplicaTable:
         self.identities = IdentityIndex()
         self.led_groups: Counter[NodeId] = Counter()
         """Number of live groups that this node leads, for each of their followers."""
+        self.sleeping: set[JobId] = set()
+        """The live replicas that have offered or accepted sleep."""
         self._followers: dict[JobId, tuple[NodeId, ...]] = {}
         self._ended: list[tuple[Instant, JobId]] = []
         """A heap of the replicas that are not live, by their job's deadline."""
@@ -65,6 +67,7 @@ class ReplicaTable:
 
     def _stop(self, name: JobId) -> None:
         self.live.pop(name, None)
+        self.sleeping.discard(name)
         self._timers.set(name, None)
         self._queued_elections.set(name, None)
         self._electing.discard(name)
@@ -95,6 +98,10 @@ class ReplicaTable:
         self._queued_elections.set(name, None)
         if not replica.raft.is_candidate:
             self._electing.discard(name)
+        if replica.sleep.pauses:
+            self.sleeping.add(name)
+        elif name in self.sleeping:
+            self.sleeping.remove(name)
         followers = tuple(replica.raft.followers)
         if followers != self._followers.get(name, ()):
             self.led_groups.subtract(self._followers.get(name, ()))

@@ -27,14 +27,12 @@ from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.guardian.departed import DepartedJobs
 from meshd.scheduler.jobs.guardian.events import (
-    BecameLeader,
     GuardiansInvited,
     IdTaken,
     LostLeadership,
     QuorumLost,
     ReplicationEvent,
     ReplicationReady,
-    RowsCommitted,
 )
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds, steady_guardians
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
@@ -49,7 +47,6 @@ from meshd.scheduler.jobs.replicated_rows import (
     founders_row,
     is_other_submission,
     job_ends,
-    job_row_from,
     job_to_rows,
     results_in,
     sinks_of,
@@ -67,6 +64,7 @@ from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
 from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
+from meshd.scheduler.replication.sleep import GroupSleep
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
 from protocols import abilities
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
@@ -411,7 +409,7 @@ class JobReplicator:
         replica = self.replicas[name]
         if is_vouched and isinstance(message, RequestVote):
             replica.raft.vouch(message.ends_at or now)
-        output = replica.raft.on_message(source, message, now)
+        output = replica.sleep.on_message(source, message, now)
         if isinstance(message, AppendReply) and source in replica.raft.others:
             self._on_answer(source, message.incarnation, now)
             if message.traffic is not None:
@@ -535,6 +533,22 @@ class JobReplicator:
 
     # --- idle groups ----------------------------------------------------------------------------
 
+    def sleeping(self) -> list[ReplicatedJob]:
+        """Return the replicas that have offered or accepted sleep."""
+        return [self.live[name] for name in sorted(self._table.sleeping)]
+
+    def rouse(self, job: JobId, now: Instant) -> None:
+        """Wake a job's group, because a user or a shard's holder is looking for its leader."""
+        if job in self._table.sleeping:
+            self.live[job].sleep.rouse(now)
+            self._table.refresh(job, now)
+
+    def review_sleep(self, now: Instant) -> None:
+        """Wake the groups for which a new verdict, presence or route is a sign of trouble."""
+        for replica in self.sleeping():
+            if replica.sleep.review(now):
+                self._table.refresh(replica.raft.job, now)
+
     def _may_quiesce(self, node: NodeId, now: Instant) -> bool:
         """Return whether the idle groups that this node leads may share a heartbeat to `node`."""
         if self._table.led_groups[node] < QUIESCE_FROM or not self._can_idle(node):
@@ -591,7 +605,8 @@ class JobReplicator:
             hands_over=False,
         )
         raft: RaftNode = RaftNode(self._me, name, config)
-        replica = ReplicatedJob(raft, self._holds, self._local_deadline)
+        sleep = GroupSleep(raft, self.routes, self._may_quiesce)
+        replica = ReplicatedJob(raft, sleep, self._holds, self._local_deadline)
         self._table.add(name, replica)
         return replica
 
@@ -604,7 +619,8 @@ class JobReplicator:
     ) -> list[Effect]:
         """Turn a Raft call's output into effects, then update blobs, events and membership."""
         raft = replica.raft
-        effects = self._effects(name, barriers.with_append_barrier(raft, output), now)
+        sent = replica.sleep.on_output(barriers.with_append_barrier(raft, output), now)
+        effects = self._effects(name, sent, now)
         if replica.checkpoints or replica.arriving:
             replica.drop_checkpoints(results_in(output.rows))
         if raft.is_job_ended:
@@ -622,7 +638,7 @@ class JobReplicator:
             effects += self._effects(name, raft.on_blobs_ready(), now)
         if replica.leads:
             effects += self._report_ready(name, replica, now)
-        self._report_changes(name, replica)
+        self._events += replica.take_changes(REPLICAS)
         if name in self.live:
             self._leading.review(raft, now)
             self._following.review(raft, now)
@@ -692,31 +708,6 @@ class JobReplicator:
         replica.accept_by = None
         self._events.append(ReplicationReady(name))
         return self._effects(name, barriers.write_barrier(raft), now) if is_late else []
-
-    def _report_changes(self, name: JobId, replica: ReplicatedJob) -> None:
-        """Queue events for the coordinator about leadership changes and newly committed rows."""
-        raft = replica.raft
-        if replica.leads and not raft.is_leader:
-            replica.leads = False
-            replica.accept_by = None
-            replica.reported_rows = set()
-            replica.reported_version = 0
-            self._events.append(LostLeadership(name))
-        if not raft.has_committed_in_term or replica.reported_version == raft.hard_state.settled:
-            return
-        replica.reported_version = raft.hard_state.settled
-        is_new_leader = not replica.reported_rows
-        rows = raft.committed_rows(replica.reported_rows)
-        replica.reported_rows.update(rows)
-        if is_new_leader:
-            replica.leads = True
-            row = job_row_from(raft.rows)
-            replica.membership.wanted = row.spec.guardians or REPLICAS
-            replica.needs = GuardianNeeds.from_row(row)
-            checkpoints = replica.take_checkpoints()
-            self._events.append(BecameLeader(name, rows, raft.hard_state.term, checkpoints))
-        elif rows:
-            self._events.append(RowsCommitted(name, rows))
 
     def _update_members(self, name: JobId, replica: ReplicatedJob, now: Instant) -> list[Effect]:
         """Grow a job's Raft group to the wanted size, and replace members that are lost."""

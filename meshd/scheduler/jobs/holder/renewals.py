@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from meshd.base.waits import Pace
 from meshd.core import PayloadLost
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
-from meshd.scheduler.jobs.timing import QUIET_FACTOR
+from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_FACTOR, RESTING_LEASE_NS
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols import abilities
 from protocols.bounds import SHARDS_RENEWED_MAX
 from protocols.job import CheckpointSaved, JobMessage, Leased, LogOutput, Offer, Renew
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
@@ -19,6 +21,12 @@ RENEWALS_A_LEASE = 3
 
 RENEWAL_GAP_MIN_NS = 500 * MILLISECOND
 """Minimum interval between lease renewals, however short the lease in an offer is."""
+
+REST_AFTER_NS = 2 * RESTING_LEASE_NS
+"""Time without a change to a coordinator's leases or a sign of trouble after which they rest."""
+
+REST_MARGIN_NS = 10 * RESTING_LEASE_NS
+"""Time before a job's deadline from which its leases do not rest, since a delay could fail it."""
 
 
 def renewal_ns(offer: Offer) -> Duration:
@@ -33,7 +41,8 @@ class Renewals:
     coordinator expects none sooner, because it predicts the same contact.
     """
 
-    def __init__(self, me: NodeId, directory: Directory, gaps: Gaps) -> None:
+    def __init__(self, me: NodeId, directory: Directory, gaps: Gaps, pace: Pace) -> None:
+        self._pace = pace
         self._me = me
         self._directory = directory
         self._gaps = gaps
@@ -44,9 +53,14 @@ class Renewals:
         """The nodes to which a message has been lost since the last renewal."""
         self._quiet: dict[Lease, tuple[NodeId, Instant, Instant]] = {}
         """The coordinator of each quiet lease, and its presence and this node's at the offer."""
+        self._calm_since: dict[NodeId, Instant] = {}
+        """The time from which each coordinator's leases have needed nothing but renewals."""
+        self._resting: dict[NodeId, object] = {}
+        """The coordinators whose leases rest, each with the epochs on which that relies."""
 
     def on_held(self, shard: HeldShard, now: Instant) -> None:
         """Schedule a new lease's first renewal, which is early because `Accept` may be lost."""
+        self._calm_since[shard.scheduler] = now
         self.due_by(now + renewal_ns(shard.offer))
         if (own := shard.offer.quiet_presence) is not None:
             theirs = self._gaps.presence_if_in_contact(shard.scheduler, now)
@@ -55,12 +69,18 @@ class Renewals:
 
     def end_quiet(self, shard: HeldShard, now: Instant) -> None:
         """Return to frequent renewals of a lease, because it has a result or a new epoch."""
+        if shard.scheduler in self._resting:
+            self.due_by(now + renewal_ns(shard.offer))
         if self._quiet and shard.lease in self._quiet:
             del self._quiet[shard.lease]
             self.due_by(now + renewal_ns(shard.offer))
 
     def review_quiet(self, now: Instant) -> None:
-        """Renew at once, and often from then on, where either end of a quiet lease is in doubt."""
+        """Renew at once, and often from then on, where a quiet or resting lease is in doubt."""
+        for node in self._resting:
+            if node in self._unreached or self._gaps.epochs(node, now) != self._resting[node]:
+                self._calm_since[node] = now
+                self.due_by(now)
         for lease, (node, theirs, own) in list(self._quiet.items()):
             is_same = self._directory.presence_at(self._me) == own and node not in self._unreached
             if not is_same or self._gaps.presence_if_in_contact(node, now) != theirs:
@@ -110,8 +130,7 @@ class Renewals:
             ended_by: A shard that ended by this time is overdue for release, so its `Finished`
                 report may be retransmitted in place of a renewal.
         """
-        self._quiet = {lease: terms for lease, terms in self._quiet.items() if lease in held}
-        self.review_quiet(now)
+        self._choose_intervals(held, now)
         self.due_at = None
         silent = {node: until for node, until in self._silent_until.items() if until > now}
         gap_ends: dict[NodeId, Instant | None] = dict(silent)
@@ -142,11 +161,41 @@ class Renewals:
         self._silent_until = {node: until for node, until in gap_ends.items() if until}
         for node, leased in sorted(leases.items()):
             for at in range(0, len(leased), SHARDS_RENEWED_MAX):
-                messages.append((node, Renew(tuple(leased[at : at + SHARDS_RENEWED_MAX]))))
+                part = tuple(leased[at : at + SHARDS_RENEWED_MAX])
+                messages.append((node, Renew(part, node in self._resting or None)))
         return messages
+
+    def _choose_intervals(self, held: Mapping[Lease, HeldShard], now: Instant) -> None:
+        """Decide which leases are still quiet, and which coordinators' leases rest from now on."""
+        self._quiet = {lease: terms for lease, terms in self._quiet.items() if lease in held}
+        self.review_quiet(now)
+        long_ns = self._pace.stretch(LONG_LEASE_NS)
+        ends_after = now + self._pace.stretch(REST_MARGIN_NS)
+        calm_since: dict[NodeId, Instant] = {}
+        for shard in held.values():
+            node = shard.scheduler
+            needs_answer = shard.lost or shard.finished or shard.awaits_input
+            is_long = shard.offer.lease_ns >= long_ns and shard.offer.ends_at >= ends_after
+            if needs_answer or not is_long or node in self._unreached:
+                calm_since[node] = now
+            elif node not in calm_since:
+                calm_since[node] = self._calm_since.get(node, now)
+        self._calm_since = calm_since
+        self._resting = {}
+        for node, since in calm_since.items():
+            if now < since + self._pace.stretch(REST_AFTER_NS):
+                continue
+            is_able = self._directory.supports(node, abilities.RESTING_LEASES)
+            if is_able and (epochs := self._gaps.epochs(node, now)):
+                self._resting[node] = epochs
+            else:
+                calm_since[node] = now
 
     def _next_at(self, shard: HeldShard, now: Instant) -> Instant:
         """Return when to renew a lease again. One that needs an answer is renewed often."""
+        if shard.scheduler in self._resting:
+            resting_ns = self._pace.stretch(RESTING_LEASE_NS) // RENEWALS_A_LEASE
+            return now + max(resting_ns, renewal_ns(shard.offer))
         is_quiet = shard.lease in self._quiet and not (shard.lost or shard.awaits_input)
         return now + renewal_ns(shard.offer) * (QUIET_FACTOR if is_quiet else 1)
 

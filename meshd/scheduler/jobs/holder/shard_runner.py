@@ -146,7 +146,7 @@ class ShardRunner:
         self._slotless_loads: dict[str, float] = {}
         self._job_deadlines: Timers[Lease] = Timers()
         self._gaps = gaps
-        self.renewals = Renewals(me, context.directory, gaps)
+        self.renewals = Renewals(me, context.directory, gaps, context.pace)
         self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
         self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
         self._reports = ShardReports(context, self._messenger, self.renewals, receipts)

@@ -14,12 +14,14 @@ from meshd.scheduler.replication.copy_progress import CopyProgress
 from meshd.scheduler.replication.raft import RaftNode
 from meshd.scheduler.replication.reconfiguration import MembershipChange
 from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.replication.sleep import GroupSleep
 from meshd.scheduler.replication.state import END_KEY
 from meshd.scheduler.services.guarded.outcomes import (
     WITH_ID,
     WITHOUT_ID,
     OutcomeIndex,
     RequestOutcome,
+    Rows,
     digest_of,
 )
 from meshd.scheduler.services.guarded.record import (
@@ -34,6 +36,7 @@ from meshd.scheduler.services.guarded.record import (
     read_reason,
     state_in,
 )
+from meshd.scheduler.services.guarded.state_rows import WriteBehind, states_in
 from protocols.types import Cid, Instant, JobId, NodeId
 
 GUARDIANS_MIN = 3
@@ -48,6 +51,7 @@ class ServiceGroup:
     """All that this node knows of one service with guardians, of which it is or was one."""
 
     raft: RaftNode
+    sleep: GroupSleep
     pointer: GroupPointer | None = None
     """The service's definition and guardians, or None until its first rows have been stored."""
     committed: TurnResult = field(default_factory=TurnResult)
@@ -59,12 +63,15 @@ class ServiceGroup:
     fetching: dict[Cid, NodeId] = field(default_factory=dict)
     """The blobs that have been requested, each with the node that was asked first."""
     copy: CopyProgress = field(default_factory=CopyProgress)
+    write_behind: WriteBehind = field(default_factory=WriteBehind)
     fetch_at: Instant | None = None
     """Time before which no failed fetch is retried, or None."""
     quiet_at: Instant | None = None
     """Time from which the leader of a stopped service no longer tells silent followers, or None."""
     full_until: Instant = 0
     """Time until which this node avoids the leadership, because it had no room for a state."""
+    is_sought: bool = False
+    """Whether a search waits for this leader to hear a quorum after its sleep."""
     reported: tuple[object, ...] = ()
     """The facts about the group as they were when its last change was reported."""
     _with_id: OutcomeIndex = field(default_factory=partial(OutcomeIndex, WITH_ID))
@@ -146,7 +153,8 @@ class ServiceGroup:
         at = self.raft.next_deadline()
         if at is not None and self.quiet_at is not None and at >= self.quiet_at:
             at = None
-        return earliest(at, self.fetch_at, self.membership.look_at if self.is_led_here else None)
+        look_at = self.sleep.look_at(self.membership) if self.is_led_here else None
+        return earliest(at, self.fetch_at, look_at, self.write_behind.due_at, self.sleep.remind_at)
 
     # --- the state ------------------------------------------------------------------------------
 
@@ -236,25 +244,64 @@ class ServiceGroup:
     # --- blobs ----------------------------------------------------------------------------------
 
     @property
+    def row_states(self) -> dict[Cid, bytes]:
+        """The states that this node has in its rows, whether or not it has their blobs."""
+        return states_in(self.raft.rows)
+
+    @property
+    def has_state_blob(self) -> bool:
+        """Whether a turn could read the newest state here."""
+        state = self.newest.blob
+        return state is None or state in self.raft.register.stored_blobs
+
+    @property
     def missing_blobs(self) -> list[Cid]:
-        """The blobs that this node lacks, and would need for the next turn."""
-        needed = (*self.newest_definition.spec.cids, self.newest.blob) if self.is_active else ()
+        """The blobs that this node would have to fetch for the next turn."""
+        if not self.is_active:
+            return []
+        state = self.newest.blob
+        is_here = self.has_state_blob or state in self.row_states
+        needed = (*self.newest_definition.spec.cids, None if is_here else state)
         return [cid for cid in needed if cid and cid not in self.raft.register.stored_blobs]
 
     @property
     def held_blobs(self) -> list[Cid]:
-        """The blobs that this node keeps or fetches for the service."""
+        """The blobs that this node keeps, fetches or writes for the service."""
         register = self.raft.register
         cids = list(register.deferred.blobs) if register.deferred else []
         if not self.is_guardian:
             return cids
+        kept = self._kept_states()
+        if self.is_active:
+            kept += (*self.definition.spec.cids, *self.newest_definition.spec.cids)
+            kept += self.proposed_blobs if self.raft.is_leader else ()
+        stored = (cid for cid in kept if cid in register.stored_blobs)
+        return [*cids, *self.missing_blobs, *self.write_behind.begun, *stored]
+
+    def _kept_states(self) -> list[Cid]:
         newest = self.newest
         kept = [newest.blob, self.committed.state, *newest.answer_states()]
         if self.is_active:
             kept.append(newest.prior.state)  # A restart forgets that `newest` is committed.
-            kept += (*self.definition.spec.cids, *self.newest_definition.spec.cids)
-            kept += self.proposed_blobs if self.raft.is_leader else ()
-        return [*cids, *self.missing_blobs, *(c for c in kept if c and c in register.stored_blobs)]
+        return list(filter(None, kept))
+
+    def awaited_blobs(self, new: Rows, named: list[Cid]) -> list[Cid]:
+        """Return the blobs that some new rows name, without a state that will be in a row."""
+        is_snapshot = DEFINITION_KEY in new
+        rows = new if is_snapshot else {**self.raft.rows, **new}
+        awaited = list(named)
+        if (state := state_in(new.get(REGISTER_KEY)).blob) and state in states_in(rows):
+            awaited.remove(state)  # A file of the program may have the same content.
+        return awaited
+
+    def write_states(self, now: Instant) -> list[Effect]:
+        """Store the states in the rows as blobs: at once to lead or stop, or else in a pause."""
+        raft = self.raft
+        absent = [cid for cid in self._kept_states() if cid not in raft.register.stored_blobs]
+        in_rows = self.row_states if absent else {}
+        states = {cid: in_rows[cid] for cid in absent if cid in in_rows}
+        is_urgent = raft.is_leader or self.is_stopped
+        return self.write_behind.update(states, raft.pace, now, is_urgent=is_urgent)
 
     def fetch(self) -> list[Effect]:
         """Request the missing blobs from the leader, with the other guardians as fallbacks."""

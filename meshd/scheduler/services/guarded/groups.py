@@ -27,6 +27,7 @@ from meshd.scheduler.replication.gap_waits import NO_GAPS
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import GONE_NS, MembershipChange
 from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.replication.sleep import GroupSleep
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, hard_states
 from meshd.scheduler.services.guarded.group import GUARDIANS_MIN, ServiceGroup
 from meshd.scheduler.services.guarded.record import (
@@ -42,7 +43,9 @@ from meshd.scheduler.services.guarded.record import (
     stored_records,
 )
 from meshd.scheduler.services.guarded.recruitment import Recruitment
+from meshd.scheduler.services.guarded.state_rows import state_row
 from meshd.scheduler.services.unguarded import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERVICES_MAX
+from protocols import abilities
 from protocols.errors import ProtocolError
 from protocols.guard import AppendReply, AppendRows, RaftMessage
 from protocols.jobspec import PlacementSpec
@@ -107,12 +110,18 @@ class ServiceGroups:
     def propose(
         self, group: ServiceGroup, state: ServiceState, rows: dict[str, bytes], now: Instant
     ) -> list[Effect]:
-        """Propose a service's next state with further rows, and push its blob if that is small."""
+        """Propose a service's next state and further rows. A small state is a row, or is pushed."""
         effects: list[Effect] = []
         if state.blob is not None and state.blob != state.prior.state:
             group.proposed_blobs.append(state.blob)
-            followers = group.raft.followers.items()
-            effects += [BlobPushed(state.blob, n) for n, each in followers if not each.unanswered]
+            followers = group.raft.followers
+            data = self._context.pins.recent_content(state.blob)
+            supports = self._context.router.directory.supports
+            if data is not None and all(supports(n, abilities.STATE_ROWS) for n in followers):
+                rows = rows | state_row(group.raft.pending_rows, state, data)
+            else:
+                ready = (node for node, each in followers.items() if not each.unanswered)
+                effects += [BlobPushed(state.blob, node) for node in ready]
         output = group.raft.propose({**rows, REGISTER_KEY: msgpack.encode(state)}, now)
         return effects + self._after(group, output, now)
 
@@ -163,7 +172,7 @@ class ServiceGroups:
             group.last_leader = source
         if group is None:
             return []
-        output = group.raft.on_message(source, message, now)
+        output = group.sleep.on_message(source, message, now)
         if output.refused:
             key, why = min(output.refused.items())
             reason = f"row {key!r} of service {group.id} cannot be read: {why}"
@@ -198,6 +207,11 @@ class ServiceGroups:
             effects += self._after(group, output, now)
         return effects
 
+    def review_sleep(self, now: Instant) -> None:
+        """Wake the groups for which a new verdict, presence or route is a sign of trouble."""
+        for group in self.by_id.values():
+            group.sleep.review(now)
+
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
         for group in self.by_id.values():
@@ -217,7 +231,7 @@ class ServiceGroups:
             trip_ns=replicator.routes.trip_ns,
             gaps=NO_GAPS,
             check=row_faults,
-            blobs_in=blobs_in,
+            blobs_in=lambda rows: group.awaited_blobs(rows, blobs_in(rows)),
             stored_blobs=self._context.pins,
             incarnation=replicator.memory.incarnation_for(name),
             founders=dict,  # Every guardian but the first begins as a learner.
@@ -226,7 +240,9 @@ class ServiceGroups:
             hands_over=True,
         )
         membership = MembershipChange(size_min=GUARDIANS_MIN)
-        group: ServiceGroup = ServiceGroup(RaftNode(self._me, name, config), membership=membership)
+        raft = RaftNode(self._me, name, config)
+        sleep = GroupSleep(raft, replicator.routes)
+        group: ServiceGroup = ServiceGroup(raft, sleep, membership=membership)
         self.by_id[name] = group
         return group
 
@@ -246,8 +262,11 @@ class ServiceGroups:
             group.membership.wanted = group.definition.guardians
             output = output.merge(group.membership.update(raft, find, now))
             effects += [*group.read_rows(), *self._search(group, now)]
+        effects += group.write_states(now)
+        if group.write_behind.due_at is not None:
+            effects += self._context.pins.evict_states(group.definition.name, group.row_states)
         self._hold(group, before)
-        output = with_append_barrier(raft, output)
+        output = group.sleep.on_output(with_append_barrier(raft, output), now)
         effects += [Persist(row_key(group.id, key), value) for key, value in output.rows.items()]
         effects += [self._send(group, node, message, now) for node, message in output.messages]
         if group.pointer is not None:
@@ -262,7 +281,7 @@ class ServiceGroups:
             holds.mark_states(group.definition.name, sorted(superseded))
         holds.declare(OwnerKind.GUARDED_SERVICE, group.id, group.held_blobs)
         if group.is_guardian:
-            holds.mark_states(group.definition.name, [group.newest.blob])
+            holds.mark_states(group.definition.name, [group.newest.blob, *group.write_behind.begun])
 
     def _send(
         self, group: ServiceGroup, node: NodeId, message: RaftMessage, now: Instant

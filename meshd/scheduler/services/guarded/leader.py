@@ -25,9 +25,13 @@ from meshd.core import (
     Note,
     PayloadArrived,
     ReportJob,
+    RoutesChanged,
     ServiceWanted,
     Started,
+    StatementAccepted,
     TimerFired,
+    TrustRevoked,
+    VerdictChanged,
 )
 from meshd.core.deadlines import DeadlineReporter
 from meshd.core.storage import DAMAGED
@@ -223,6 +227,12 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         self.report_deadline()
         return self._update(service, update, now)
 
+    def rouse(self, group: ServiceGroup, now: Instant) -> None:
+        """Wake a group for a user's search. If it `is_sought`, `on_change` ends that wait."""
+        self.report_deadline()
+        group.sleep.rouse(now)
+        group.is_sought = group.sleep.is_confirming(now)
+
     def stop(self, group: JobId, now: Instant) -> list[Effect]:
         """Propose the end of a service, unless it has stopped, or raise "no-quorum"."""
         known = self.find(group)
@@ -299,18 +309,30 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
                 return []
             case Started(rows=rows):
                 return [*self._groups.restore(rows, now), *self._drop_old_turns()]
+            case StatementAccepted() | TrustRevoked() | RoutesChanged() | VerdictChanged():
+                self._groups.review_sleep(now)
+                self._wake_revoked(now)
+                return []
             case _:
                 assert isinstance(event, TimerFired)
         effects = self._groups.wake(now)
         for service in list(self._led.values()):
-            if service.look_at <= now:
+            if service.is_look_due(now):
                 effects += self._advance(service, now)
         return effects
+
+    def _wake_revoked(self, now: Instant) -> None:
+        """Have the services whose origin is revoked re-evaluated, since idle ones have no timer."""
+        for service in self._led.values():
+            if self._trust.is_revoked(service.group.definition.origin):
+                service.look_at = now
 
     def _on_report(self, report: ReportJob, now: Instant) -> list[Effect]:
         """Handle a turn's report, and prepare a handover if its state waits for room here."""
         if report.what == "delayed" and report.node == self._me and report.job in self._jobs:
-            self._jobs[report.job].group.full_until = self._excluded_until(self._me, now)
+            group = self._jobs[report.job].group
+            group.full_until = self._excluded_until(self._me, now)
+            group.sleep.rouse(now)
         return super()._on_report(report, now)
 
     def _drop_old_turns(self) -> list[Effect]:
@@ -326,8 +348,11 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         is_kept = group.id in self._groups.by_id
         leads = is_kept and group.is_led_here
         roles = (leads, group.leader, group.guardians, group.is_guardian, group.is_formed)
-        facts = (*roles, raft.register.committed, group.is_stopped, is_kept)
-        if facts == group.reported:
+        can_run = leads and raft.has_blobs and group.has_state_blob
+        facts = (*roles, raft.register.committed, group.is_stopped, is_kept, can_run)
+        if group.is_sought and not group.sleep.is_confirming(now):
+            group.is_sought = False
+        elif facts == group.reported:
             return []
         group.reported = facts
         effects: list[Effect] = []
@@ -382,6 +407,10 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             return effects + self._stop(service, "", now)
         if group.missing_blobs:
             service.code = DAMAGED
+            return effects
+        if not group.has_state_blob:
+            if group.write_behind.attempts > 1:
+                group.full_until = self._excluded_until(self._me, now)
             return effects
         may_run = group.is_formed and group.has_quorum(now)
         return effects + self._schedule(service, now) if may_run else effects
