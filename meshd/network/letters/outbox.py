@@ -327,7 +327,8 @@ class LetterOutbox:
         return trip_ns is None or TRANSFER.is_gap(trip_ns)
 
     def _trip_ns(self, destination: NodeId, now: Instant) -> Duration | None:
-        return self._router.delays_from(self._me, now).get(destination)
+        trip_ns: Duration | None = self._router.delays_from(self._me, now).get(destination)
+        return trip_ns
 
     def _is_thin(self, node: NodeId, now: Instant) -> bool:
         return self._rates.slowest_bps(node, now) < THIN_BPS

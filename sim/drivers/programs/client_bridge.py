@@ -16,7 +16,7 @@ from http.client import HTTPConnection
 from importlib import metadata
 from pathlib import Path
 from random import Random
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 import outcome
@@ -185,7 +185,7 @@ class SimulatedMachine(ClientMachine):
         # A task inherits its context, and with it the clock of the program that calls.
         Context().run(applications.nursery.start_soon, applications.serve, exchange, self._identity)
 
-    def call_soon(self, function: Callable[[], object]) -> None:
+    def call_soon(self, function: Callable[[], Any]) -> None:
         """Call a function in the simulation's next step, since only its thread may touch trio."""
         self._shared.world.call_after(0, function)
 

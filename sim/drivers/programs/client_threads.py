@@ -61,12 +61,13 @@ class LockstepThread:
         context.run(CALLING_THREAD.set, self)
         try:
             self._to_thread.put(partial(context.run, call))
-            while not isinstance(message := self._to_task.get(), outcome.Outcome):
+            while callable(message := self._to_task.get()):
                 self._to_thread.put(await outcome.acapture(message))
         except BaseException:  # Ctrl-C can end this task during the thread's turn.
             self._to_thread.put(None)
             raise
-        return message
+        ending: outcome.Outcome[T] = message
+        return ending
 
     def wait(self, task: Callable[[], Awaitable[T]]) -> T:
         """Block the thread while its task awaits a function, and return the result."""
