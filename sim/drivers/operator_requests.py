@@ -8,6 +8,7 @@ from typing import NamedTuple, TypeAlias
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.base.service_arguments import parse_interval
 from meshd.core.operator_requests import (
     EndDrain,
     PlanOutage,
@@ -17,7 +18,7 @@ from meshd.core.operator_requests import (
 )
 from meshd.orbits.sky import parse_duration
 from protocols.outage import PlannedOutage
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import Instant, NodeId
 from sim.engine.repeated_bytes import RepeatedBytes, cid_of_compacted
 from sim.engine.requests import ClientRequest, RequestWatcher
 from sim.scenario.actions import Announce, Drain, Serve, Standing, Undrain
@@ -71,7 +72,7 @@ def _outage(name: str, node: NodeId, outage: PlannedOutage) -> ClientRequest:
 def _serve(action: Serve, seed: int, id_of: Callable[[str], NodeId]) -> ActionRequests:
     turn, program = modelled_service_turn(seed, action)
     spec = msgpack.encode(replace(turn, placement=placement_of(action, id_of)))
-    every_s = parse_duration(action.every) / SECOND
+    every_s = parse_interval(action.every)
     body = StartService(
         action.name,
         spec,
