@@ -22,6 +22,9 @@ from tests.scheduler.replication.raft_model import Bounds, RaftModel
 FORMED = (("abc", "timer"), ("abc", "timer"))
 """An opening after which a, b and c know that all of them hold the job."""
 
+ASLEEP = (*FORMED, ("abc", "timer"))
+"""An opening after which b and c sleep, if the bounds allow sleep."""
+
 INVITED = (*FORMED, ("abcde", "invite de"), ("abcde", "timer"))
 """An opening after which the learners d and e are ready for their promotion."""
 
@@ -79,7 +82,7 @@ SMALL = {
     "sealed": Bounds(opening=SEALED, keys=(SEALED_KEY,), faulty="", candidates="b"),
     "inherited": Bounds(opening=SEALED, keys=(), has_parts=True, faulty="", candidates="b"),
     "handover": Bounds(opening=FORMED, resigning="a", versions=2),
-    "sleep": Bounds(opening=FORMED, sleeps=True, versions=2, faulty="", candidates="b"),
+    "sleep": Bounds(opening=ASLEEP, sleeps=True, versions=2, faulty="", candidates="b"),
 }
 """The searches that take a few seconds at most, by name."""
 
