@@ -50,8 +50,11 @@ UNGUARDED_MARK = "@"
 EVERY_MIN_S = 0.1
 """Minimum interval between the turns (periodic runs) of a service."""
 
-_CENTURY_S = 36_525 * 86_400
-"""Longest interval between the turns of a service, so that their times fit in 64 bits."""
+NEVER_S = 36_525 * 86_400
+"""The interval of a service that, after its first turn, takes turns only for requests.
+
+It is a century, the longest interval whose times fit in 64 bits, so earlier releases honour it too.
+"""
 
 
 class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-call"):
@@ -207,7 +210,7 @@ ServiceMessage: TypeAlias = ServiceCall | ServiceReply
 
 def interval_fault(every_s: float) -> str:
     """Return why a service cannot have this interval between its turns, or "" if it can."""
-    if EVERY_MIN_S <= every_s <= _CENTURY_S:
+    if EVERY_MIN_S <= every_s <= NEVER_S:
         return ""
-    bound = "most 100 years" if every_s > _CENTURY_S else f"least {EVERY_MIN_S:g} s"
+    bound = "most 100 years" if every_s > NEVER_S else f"least {EVERY_MIN_S:g} s"
     return f"the interval between a service's turns must be at {bound}"

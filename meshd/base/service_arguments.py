@@ -1,12 +1,14 @@
-"""Checks that a request can reach a service's program unchanged, as one of its last arguments."""
+"""Reads a service's interval, and checks that requests reach its program unchanged as arguments."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Sequence
 
+from meshd.base.units import parse_seconds
 from protocols.bounds import TEXT_MAX
 from protocols.errors import InputError
+from protocols.service import NEVER_S
 
 _SHELLS = ("sh", "ash", "bash", "dash", "ksh", "mksh", "zsh")
 """The shells that take the first argument after the script of `-c` as `$0`."""
@@ -22,6 +24,11 @@ _SCRIPT_OPTIONS = {
 
 _VALUE_OPTIONS = ("-I", "-d", "-r", "--import", "--input-type", "--require")
 """The common options of those interpreters whose value is the next word."""
+
+
+def parse_interval(text: str) -> float:
+    """Parse the interval between a service's turns, a duration or `never`, into seconds."""
+    return float(NEVER_S) if text == "never" else parse_seconds(text)
 
 
 def check_request_text(text: str) -> None:

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.intake.documents import ParsedDocument
+from meshd.base.service_arguments import parse_interval
 from meshd.base.units import parse_seconds
 from meshd.cli.blob import content_of
 from meshd.cli.job import build_job
@@ -87,7 +88,9 @@ Module = Annotated[
 Interval = Annotated[
     str,
     typer.Option(
-        "--interval", help="Interval between two runs (turns) of the program, such as 500ms or 1m."
+        "--interval",
+        help="Interval between two runs (turns) of the program, such as 500ms or 1m. With "
+        "`never`, it runs once at the start, and then only for requests.",
     ),
 ]
 Estimate = Annotated[
@@ -112,7 +115,9 @@ RefusedState = Annotated[
 ]
 NewInterval = Annotated[
     str | None,
-    typer.Option("--interval", help="New interval between two turns. Default: the present one."),
+    typer.Option(
+        "--interval", help="New interval between two turns, or `never`. Default: the present one."
+    ),
 ]
 Reset = Annotated[
     Texts,
@@ -195,7 +200,7 @@ def run(
     Example: meshd service run bank --guardians 3 --file bank.py -- python3 bank.py
     """
     client = Client(home)
-    every_s = parse_seconds(every)
+    every_s = parse_interval(every)
     keys = _keys(command, program, turn, container)
     with naming_options(keys | {"name": name}, SERVICE_OPTION_OF_KEY):
         spec = _upload(client, name, keys)
@@ -236,7 +241,7 @@ def update(
         advice = "to replace it, stop the service and use: meshd service run --state FILE"
         raise InputError("usage", f"an update keeps the state; {advice}")
     client = Client(home)
-    every_s = None if every is None else parse_seconds(every)
+    every_s = None if every is None else parse_interval(every)
     wait_s = parse_seconds(timeout)
     replaced = _replaced_settings(context, reset or [])
     keys = _keys(command, program, turn, container)

@@ -39,6 +39,7 @@ from meshd.host.adapters.terminal import (
     print_warning,
     working,
 )
+from protocols.service import NEVER_S
 
 BRIEF_CHARS = 40
 """Number of characters of a state that `ls` and `show` print."""
@@ -136,9 +137,11 @@ def show(name: Address, home: Home = None, json: Json = False) -> None:
         from meshd.cli import model
 
         return model.show(name, home)
+    every_s = answer["every_s"]
+    schedule = "turns only for requests" if every_s == NEVER_S else f"a turn every {every_s:g} s"
     print_fields(
         [
-            ("service", f"{name} ({answer['kind']}), a turn every {answer['every_s']:g} s"),
+            ("service", f"{name} ({answer['kind']}), {schedule}"),
             ("status", ": ".join(filter(None, (answer["status"], answer["message"])))),
             ("turns", answer["turns"]),
             *([("updates", answer["updates"])] if answer.get("updates") else ()),

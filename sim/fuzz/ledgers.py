@@ -31,6 +31,8 @@ LEDGER_SEEDS = range(6_000_000, 7_000_000)
 
 LEDGER_SOMETIMES = (
     "a guardian took over a service",
+    "a guardian stored a state in a row",
+    "a guardian stored a state as a blob",
     "a request to a service had an unknown outcome",
     "a service rejected a request",
     "a service rejected an update",

@@ -135,7 +135,8 @@ def _work_s(scenario: Scenario) -> float:
         total_s += (max(job.shards, 1) * job.stages + job.gather) * runs * job.estimate_s
         path_s = max(path_s, _depth(job) * runs * job.estimate_s)
     for service in (action for action in scenario.timeline if isinstance(action, Serve)):
-        turn_s = service.estimate_s + parse_duration(service.every) / SECOND
+        pause_ns = 0 if service.every == "never" else parse_duration(service.every)
+        turn_s = service.estimate_s + pause_ns / SECOND
         total_s += service.turns * service.estimate_s
         path_s = max(path_s, service.turns * turn_s)
     speeds = _speeds(scenario)

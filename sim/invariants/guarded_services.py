@@ -23,7 +23,7 @@ from sim.invariants.waivers import Waiver, waive
 
 
 class GuardedServiceSafety(Invariant):
-    """Checks Raft's safety properties for services, and that a state never lacks its blob."""
+    """Checks Raft's safety properties for services, and that a state never lacks its data."""
 
     triggers = (Part.GUARDED_SERVICES,)
 
@@ -54,7 +54,11 @@ class GuardedServiceSafety(Invariant):
         holders = self._holders[group.id, result]
         if result.state is not None and host.id not in holders:
             holders.add(host.id)
-            has_blob = self._has_blob(host, result.state)
+            is_in_row = result.state in group.row_states
+            if result.turn:
+                self.reached["a guardian stored a state in a row"] += is_in_row
+                self.reached["a guardian stored a state as a blob"] += not is_in_row
+            has_blob = is_in_row or self._has_blob(host, result.state)
             require(has_blob, "a guardian stores a state only with its blob", host.name, result)
 
     def _check_committed(self, host: Host, group: ServiceGroup) -> None:

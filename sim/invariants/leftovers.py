@@ -10,10 +10,13 @@ from meshd.network.forwarding.forwarder import REPORT_PORT
 from meshd.node.node import Node
 from meshd.routing.peer_lookups import LOOKUP_PORT
 from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
+from meshd.scheduler.services.guarded.record import ServiceDefinition
+from meshd.scheduler.services.service import ServiceRow
 from protocols.features import STREAM_PORT
 from protocols.files import FILE_PORT
 from protocols.forward import Packet
 from protocols.resident import RESIDENT_PORT
+from protocols.service import NEVER_S
 from protocols.types import SECOND, Cid, JobId
 from protocols.zones import ZONE_PORT
 from sim.engine.host import Host
@@ -84,7 +87,7 @@ class Leftovers:
         """Return whether a service with guardians runs until it is stopped, as a client's does."""
         nodes = (host.node for host in self._simulator.hosts.values() if host.node)
         groups = (group for node in nodes for group in node.guarded.view())
-        return any(group.is_active and not group.definition.turns for group in groups)
+        return any(group.is_active and not _ends_by_itself(group.definition) for group in groups)
 
     def _is_for_stuck_job(self, packet: Packet) -> bool:
         """Return whether a packet is sent for a job that may be stuck."""
@@ -129,12 +132,12 @@ class Leftovers:
             is_fine = is_stuck or self._is_lost_resident_file(node, fetch.cid)
             require(is_fine, "no fetch runs forever", host.name, fetch)
         # A rollback loses a service's latest state, and the older state has been released.
-        finite = (service for service in node.services.view() if service.row.turns)
+        finite = (service for service in node.services.view() if _ends_by_itself(service.row))
         going = [service.name for service in finite if not service.row.stopped]
         if going and not waive(self._reached, Waiver.LOST_SERVICE, "results" in host.waived):
             self._require_none(going, "a service completes all its turns", host)
         active = (group for group in node.guarded.view() if group.is_active)
-        for group in (group for group in active if group.definition.turns):
+        for group in (group for group in active if _ends_by_itself(group.definition)):
             is_lost = is_beyond_promise(group, self._simulator.disk_faults, self._gone)
             is_excused = waive(self._reached, Waiver.LOST_SERVICE, is_lost)
             require(is_excused, "a service completes all its turns", host.name, group.committed)
@@ -194,3 +197,8 @@ def owner_counts(node: Node) -> dict[Cid, int]:
     """Return the number of owners of each blob that a node holds or has stored."""
     owners = node.blobs.holds.owners
     return {cid: sum(map(len, owners.get(cid, {}).values())) for cid in (*node.blobs.pins, *owners)}
+
+
+def _ends_by_itself(service: ServiceRow | ServiceDefinition) -> bool:
+    """Return whether a service has a last turn, and reaches it without any request."""
+    return service.turns > 0 and service.every_ns < NEVER_S * SECOND

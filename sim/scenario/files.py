@@ -46,6 +46,7 @@ from sim.scenario.actions import (
     RegionalAction,
     Renew,
     Revoke,
+    Serve,
     ServeModel,
     Submit,
 )
@@ -386,7 +387,8 @@ def action_from_mapping(data: dict[str, Any]) -> Action:
 def _check_action(action: Action, prefix: str) -> None:
     """Check an action's durations and its choice of nodes. `prefix` begins each key path."""
     for field in DURATION_FIELDS:
-        if text := getattr(action, field, ""):
+        text = getattr(action, field, "")
+        if text and not (isinstance(action, Serve) and text == "never"):
             where = prefix + ("for" if field == "lasting" else field)
             _parse(parse_duration, text.removeprefix("-") if field == "by" else text, where)
     if isinstance(action, PlacedAction):

@@ -7,6 +7,7 @@ own if it may create one. When run as a script, it prints the rows of its table 
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import socket
 import statistics
@@ -15,9 +16,9 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ from rich.table import Table
 
 from meshd.client import Job, Mesh
 from tests import patience
+from tests.bench.counter_clients import send_load
 from tests.bench.line import line
 from tests.bench.measure import ROOT
 from tests.released.mixed_mesh import LATEST, released_tree
@@ -56,27 +58,21 @@ COLUMNS = ("requests per second", "median latency (ms)", "CPU time (ms)", "sent 
 
 @dataclass
 class ReplicatedCounter:
-    """A counter on three servers, whose `add` takes a number that identifies the request."""
+    """A counter on three servers, whose `send` takes the last arguments of `send_load`."""
 
     servers: list[psutil.Process]
-    add: Callable[[int], object]
+    send: Callable[[int, int, int], list[float]]
     read: Callable[[], int]
     requests: int = 0
 
     def measure(self, clients: int, count: int) -> tuple[float, ...]:
         """Send requests, check that each has counted once, and return the figures of `COLUMNS`."""
         before = self._totals()
-        with ThreadPoolExecutor(clients) as pool:
-            latencies = list(pool.map(self._timed, range(self.requests, self.requests + count)))
+        latencies = self.send(clients, self.requests, count)
         wall_s, cpu_s, sent = ((b - a) / count for a, b in zip(before, self._totals(), strict=True))
         self.requests += count
         assert self.read() == self.requests
         return 1 / wall_s, 1e3 * statistics.median(latencies), 1e3 * cpu_s, sent / 1e3
-
-    def _timed(self, number: int) -> float:
-        began = time.perf_counter()
-        self.add(number)
-        return time.perf_counter() - began
 
     def _totals(self) -> tuple[float, float, int]:
         """Return the time, the CPU time of the servers and their children, and the bytes sent."""
@@ -92,13 +88,27 @@ class ReplicatedCounter:
 @contextmanager
 def _meshd(folder: Path, tree: Path) -> Iterator[ReplicatedCounter]:
     """Run the service on a triangle of daemons from a source tree. Clients ask its leader."""
-    with line(folder, 3, "--allow-command", tree=tree) as daemons:
+    with (
+        line(folder, 3, "--allow-command", tree=tree) as daemons,
+        subprocess.Popen(
+            [sys.executable, "-P", "-m", "tests.bench.counter_clients", daemons.home(0)],
+            env=os.environ | {"PYTHONPATH": f"{tree}{os.pathsep}{ROOT}"},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        ) as clients,
+    ):
+
+        def send(*load: int) -> list[float]:
+            clients.stdin.write(json.dumps(load).encode() + b"\n")
+            clients.stdin.flush()
+            return json.loads(clients.stdout.readline())
+
         daemons.client(2).post("/v1/connect", address=daemons.facts[0]["addresses"][0])
         mesh = Mesh(daemons.home(0))
         mesh.start_service("count", Job(command=PROGRAM), guardians=3)
         yield ReplicatedCounter(
             [daemons.process(number) for number in range(3)],
-            lambda number: mesh.ask_service("count", "x", id=f"request-{number}"),
+            send,
             lambda: int(mesh.service("count")["text"]),
         )
 
@@ -126,7 +136,7 @@ def _etcd(folder: Path) -> Iterator[ReplicatedCounter]:
         leader = next(filter(_leads, hosts[:3]))
         yield ReplicatedCounter(
             members,
-            lambda number: _post(leader, "kv/put", key="YQ==", value="eA=="),
+            partial(send_load, lambda number: _post(leader, "kv/put", key="YQ==", value="eA==")),
             lambda: int(_post(leader, "kv/range", key="YQ==")["kvs"][0]["version"]),
         )
 
@@ -155,6 +165,10 @@ def _rows(counters: dict[str, ReplicatedCounter], earlier: int) -> Iterator[list
         for name, *results in zip(counters, *rounds, strict=True):
             medians = map(statistics.median, zip(*results, strict=True))
             yield [name, f"{earlier:,}", str(clients), *(f"{each:,.1f}" for each in medians)]
+        if len(counters) == 2:
+            ratios = ([new / old for old, new in zip(*each, strict=True)] for each in rounds)
+            medians = map(statistics.median, zip(*ratios, strict=True))
+            yield ["ratio", f"{earlier:,}", str(clients), *(f"{each:.2f}" for each in medians)]
 
 
 def _measure(trees: dict[str, str], fills: list[int], with_etcd: bool) -> list[list[str]]:

@@ -13,6 +13,7 @@ from meshd.cli import service_run, services
 from meshd.client.connection import Client
 from meshd.host.jobfiles.service_settings import dropped
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.service import NEVER_S
 
 OPTIONS = "-e A=1 -e B=2 --memory 2G --turn-timeout 10s --label x --on b --network none"
 
@@ -99,3 +100,11 @@ def test_a_listing_marks_a_cut_state(monkeypatch, text, is_cut, is_marked):
     row = defaultdict(int, text=text, is_cut=is_cut)
     monkeypatch.setattr(Client, "get", lambda *_: [row])
     assert ("(cut)" in invoke(services.ls, "")) == is_marked
+
+
+@pytest.mark.parametrize("command", [service_run.run, service_run.update])
+def test_never_is_sent_as_the_longest_interval(specs, monkeypatch, command):
+    sent = {"service": "s", "warnings": []}
+    monkeypatch.setattr(Client, "post", lambda client, path, **body: sent.update(body) or sent)
+    invoke(command, "s --interval never -- cat")
+    assert sent["every_s"] == NEVER_S

@@ -1,18 +1,23 @@
-"""Services that real daemons of release 0.8.0 have started, through an upgrade and a removal."""
+"""Services that real daemons of release 0.8.0 have started, through upgrades and rollbacks."""
 
 from __future__ import annotations
 
+import math
+import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
+import psutil
 import pytest
 
-from meshd.client import Job
+from meshd.client import Job, MeshError
+from meshd.host.adapters.lost_store import STORE
+from protocols.service import NEVER_S
 from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
-from tests.released.mixed_services import ECHO, TENFOLD, ask, move, start
+from tests.released.mixed_services import COUNTER, ECHO, TENFOLD, ask, move, start
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
@@ -31,6 +36,38 @@ def mesh(tmp_path: Path) -> Iterator[MixedMesh]:
 
 def is_pinned(mesh: MixedMesh, at: str, cid: str) -> bool:
     return any(blob["cid"] == cid and blob["held_by"] for blob in mesh.client(at).get("/v1/blobs"))
+
+
+def crash(mesh: MixedMesh, names: str) -> None:
+    """Kill some daemons at once, and leave them for `move` to start."""
+    daemons = [psutil.Process(mesh.facts.pop(name)["pid"]) for name in names]
+    for daemon in daemons:
+        daemon.kill()
+    until(lambda: all(map(has_exited, daemons)), WITHIN_S)
+
+
+def has_exited(process: psutil.Process) -> bool:
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE and process.num_threads() == 1
+    except psutil.NoSuchProcess:
+        return True
+
+
+def start_on_demand(mesh: MixedMesh, service: str, guardians: int) -> None:
+    mesh["a"].start_service(service, Job(command=COUNTER), every_s=math.inf, guardians=guardians)
+
+
+def count_to(mesh: MixedMesh, service: str, last: int) -> str:
+    """Send requests whose ids are their numbers, and return the CID of the last state."""
+    for number in range(1, last + 1):
+        answer = mesh["a"].ask_service(service, "x", id=str(number), wait_s=WITHIN_S)
+        assert int(answer["text"]) == number
+    return answer["state"]
+
+
+def stored_keys(mesh: MixedMesh, at: str) -> str:
+    with closing(sqlite3.connect(f"file:{mesh.folder / at / STORE}?mode=ro", uri=True)) as store:
+        return " ".join(key for (key,) in store.execute("SELECT CAST(key AS TEXT) FROM rows"))
 
 
 def test_services_work_unchanged_at_each_step_of_an_upgrade(mesh: MixedMesh):
@@ -80,3 +117,55 @@ def test_a_removal_names_the_old_guardians_that_it_frees_later(mesh: MixedMesh, 
 
     start(mesh, "bank")
     assert [ask(mesh, "bank", at=at) for at in "abc"] == ["1", "2", "3"]
+
+
+def test_an_orderly_rollback_keeps_busy_services_and_revives_no_removed_one(mesh: MixedMesh):
+    move(mesh, "abc", released=False)
+    start(mesh, "gone", 1)
+    assert ask(mesh, "gone") == "1"
+    for service in ("bank", "gone"):
+        mesh["a"].stop_service(service)
+        mesh["a"].remove_service(service)
+    start_on_demand(mesh, "plain", 1)
+    start_on_demand(mesh, "busy", 3)
+    assert ask(mesh, "plain") == "1"
+    count_to(mesh, "busy", 20)
+    for key in ("service-removed/", "service-runs", "/register/state/"):
+        assert key in stored_keys(mesh, "a")
+
+    for count, name in enumerate("bac", 21):
+        move(mesh, name, released=True)
+        assert [ask(mesh, "busy", id, name) for id in ("20", name)] == ["20", str(count)]
+    intervals = {each["service"]: each["every_s"] for each in mesh["a"].services()}
+    assert intervals == {"busy": NEVER_S, "plain": NEVER_S}
+    start(mesh, "bank")
+    start(mesh, "gone", 1)
+    services = ("bank", "gone", "plain", "busy")
+    assert [ask(mesh, each) for each in services] == ["1", "1", "2", "24"]
+
+    move(mesh, "abc", released=False)  # The states in the rows are stale by now.
+    assert [ask(mesh, each) for each in services] == ["2", "2", "3", "25"]
+
+
+@pytest.mark.parametrize("is_leader_lost", [False, True])
+def test_a_rollback_after_a_crash_has_the_latest_state_or_refuses(
+    mesh: MixedMesh, is_leader_lost: bool
+):
+    move(mesh, "abc", released=False)
+    start_on_demand(mesh, "busy", 3)
+    state = count_to(mesh, "busy", 20)
+    crash(mesh, "bca")
+    move(mesh, "bc", released=True)
+    assert not any(is_pinned(mesh, at, state) for at in "bc")  # They have it only in a row.
+    with pytest.raises(MeshError) as refused:
+        mesh["b"].ask_service("busy", "x", wait_s=12)  # This outlasts an election.
+    assert refused.value.code == "no-quorum"
+    with pytest.raises(MeshError) as refused:
+        mesh["b"].service_state("busy", wait_s=3)
+    assert refused.value.code == "blob-missing"
+
+    if is_leader_lost:
+        move(mesh, "bc", released=False)
+    else:
+        move(mesh, "a", released=True)
+    assert [ask(mesh, "busy", id, "b") for id in ("20", "21")] == ["20", "21"]

@@ -343,6 +343,8 @@ class Blobs:
     def _on_made(self, event: ShardFinished | ShardCheckpointed, now: Instant) -> list[Effect]:
         if isinstance(event, ShardCheckpointed):
             return self._on_output(event.state, now)
+        if event.output and event.data is not None:
+            self.pins.recent.append((event.output, event.data))
         made = [(event.output, event.output_bytes)] if event.output else []
         made += [(archive, event.out_files_bytes or 0) for archive in event.out_files or ()]
         for cid, size in made:
@@ -736,6 +738,7 @@ class Blobs:
             fetch = BlobFetch(cid, event.source, choice, pace.stretch(WRITE_NS), pace=pace)
         elif fetch.opened and not fetch.takes_push_from(event.source):
             return []  # a regular fetch of this blob is already running
+        self.pins.recent.append((cid, chunk.data))
         self._queues.begin_push(fetch)
         fetch.on_pushed(size, now + pace.stretch(WRITE_NS))
         fetch.byte_hops += size * (len(event.hops) - 1)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Iterator, Mapping, Set
+from collections import OrderedDict, deque
+from collections.abc import Container, Iterator, Mapping, Set
 from dataclasses import dataclass
 
 from meshd.core import Effect, Note, OpenBlob, OwnerKind, Persist, ReleaseBlob, Started
@@ -12,6 +12,7 @@ from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.holds import Holds
 from meshd.routing.steady_clock import SteadyClock
+from protocols.cid import cid_of
 from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
 
 KEPT_MAX = 1_024
@@ -28,6 +29,9 @@ STATES_CACHED_MAX = 4
 
 CACHED_SERVICES_MAX = 256
 """Number of services whose released states stay cached. The least recently active goes first."""
+
+RECENT_CONTENTS = 16
+"""Number of the latest small outputs and pushed blobs whose content stays in memory."""
 
 KEPT_ROW = RowKind("blob/", bytes, RowPolicy.DATA)
 """The stored rows that mark the blobs that a user has pinned."""
@@ -73,6 +77,8 @@ class PinSet:
         self.size_bytes = 0
         self._provenance: dict[Cid, _Provenance] = {}
         self.damaged_count = 0
+        self.recent: deque[tuple[Cid, bytes]] = deque(maxlen=RECENT_CONTENTS)
+        """The latest small blobs that events have carried, each under the CID claimed for it."""
 
     def __contains__(self, cid: object) -> bool:
         return cid in self._pins
@@ -89,6 +95,11 @@ class PinSet:
     def sizes(self) -> Mapping[Cid, int]:
         """The size of each stored blob, if it is known."""
         return self._sizes
+
+    def recent_content(self, cid: Cid) -> bytes | None:
+        """Return the verified content of a small blob that has just arrived, or else None."""
+        claimed = (data for name, data in self.recent if name == cid)
+        return next((data for data in claimed if cid_of(data) == cid), None)
 
     def set_size(self, cid: Cid, size: int) -> None:
         """Record the size of a stored blob. A size of 0 stands for an unknown one."""
@@ -176,6 +187,16 @@ class PinSet:
         stale = states[:-STATES_CACHED_MAX]
         if len(cached) > CACHED_SERVICES_MAX:
             stale += cached.pop(next(iter(cached)))
+        return self._evict_unused(stale)
+
+    def evict_states(self, service: str, spared: Container[Cid]) -> list[Effect]:
+        """Evict a service's cached states, because later ones that are no blobs supersede them."""
+        states = self._cached_states.get(service, [])
+        stale = [each for each in states if each not in spared]
+        states[:] = [each for each in states if each in spared]
+        return self._evict_unused(stale)
+
+    def _evict_unused(self, stale: list[Cid]) -> list[Effect]:
         unused = (each for each in stale if each not in self._pins and each not in self.holds)
         return [ReleaseBlob(each, evicts=True) for each in unused]
 

@@ -175,7 +175,7 @@ class ServiceSearch:
         while True:
             if nodes := self._unasked(advertisers):
                 self._asked += nodes
-                yield ServiceCalled(nodes, call)
+                yield from self._send(nodes, call, awaits_all=awaits_all)
             replies = dict(self._calls.replies_to(call))
             for node in filter(replies.__contains__, self._asked):
                 self._record(node, replies[node])
@@ -185,6 +185,20 @@ class ServiceSearch:
                 if replies.keys() >= set(self._asked) or not countdown.left_s:
                     return
                 yield self._wait_for_more(call, len(replies), countdown)
+
+    def _send(
+        self, nodes: tuple[NodeId, ...], call: ServiceCall, *, awaits_all: bool
+    ) -> Procedure[None]:
+        """Call some nodes, or only this one if it is the leader and knows of no namesake."""
+        me = self._context.me
+        if me in nodes and not awaits_all:
+            yield ServiceCalled((me,), call)
+            if reply := self._calls.replies_to(call).get(me):  # A woken leader replies later.
+                self._record(me, reply)
+                if any(status.leader for status in reply.services) and self._is_settled():
+                    return
+            nodes = tuple(node for node in nodes if node != me)
+        yield ServiceCalled(nodes, call)
 
     def _record(self, node: NodeId, reply: ServiceReply) -> None:
         self.codes[node] = reply.code

@@ -26,6 +26,7 @@ from meshd.scheduler.services.guarded.record import TurnResult
 from meshd.scheduler.services.unguarded import SERVICES_KEPT_MAX
 from protocols.forward import site_address
 from protocols.service import (
+    NEVER_S,
     ServiceCall,
     ServiceMessage,
     ServiceReply,
@@ -40,7 +41,10 @@ CALL_LIFETIME_NS = 10 * SECOND
 """Time to live of a call or a reply. Neither waits for a pass, because a user waits for them."""
 
 POLL_BACKOFF = Backoff(15 * SECOND, 10 * MINUTE)
-"""Interval at which the origin of a service polls its guardians. It grows while none answers."""
+"""Interval at which the origin of a service polls its guardians.
+
+It grows while none answers, and while a service without periodic turns does not change.
+"""
 
 POLL_NUMBER = 0
 """The number of every such poll, which no other call has."""
@@ -145,8 +149,13 @@ class CallSender:
 
     def _learn(self, status: ServiceStatus, now: Instant) -> list[Effect]:
         """Update the stored pointer to a service that this node no longer guards."""
-        self._polls.reset_backoff(status.group)
         guardians = tuple(sorted(each.node for each in status.guardians))
+        known = self._guarded.find(status.group)
+        is_same = (
+            known and known.committed.turn >= status.turn and {*known.guardians} == {*guardians}
+        )
+        if not (is_same and status.every_ns >= NEVER_S * SECOND):
+            self._polls.reset_backoff(status.group)
         host = status.host.node if status.host else None
         last = TurnResult(status.turn, status.state, status.stored_at, host)
         end = status.code if status.is_stopped else None

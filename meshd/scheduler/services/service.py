@@ -17,20 +17,19 @@ from meshd.scheduler.placement.eligibility import FailedNodes
 from meshd.scheduler.placement.succession import (
     Place,
 )
+from meshd.scheduler.services.batch_size import BASE_BATCH, fitting_count
 from meshd.scheduler.services.trials import Blame, ControlTrial, UpdateTrial
 from protocols.appended import LastFieldOptional
 from protocols.errors import UNREADABLE, MeshError
 from protocols.jobspec import JobSpec
-from protocols.types import Cid, Duration, Instant, JobId, NodeId
+from protocols.service import NEVER_S
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 TENURES_MAX = 256
 """Maximum number of `Tenure` records in a service's history. The oldest is dropped first."""
 
 REQUESTS_MAX = 256
 """Maximum number of requests that can be queued for one service."""
-
-TAKEN_MAX = 16
-"""Maximum number of queued requests that are passed to one turn of a service."""
 
 LOGGED_TURNS_MAX = 64
 """Maximum number of turns in a service's log. The oldest is dropped first."""
@@ -169,8 +168,8 @@ class Service:
     row: ServiceRow
     due_at: Instant
     """Time at which the next turn should start."""
-    look_at: Instant
-    """Time at which the service is next re-evaluated, unless one of its jobs ends earlier."""
+    look_at: Instant | None
+    """Time at which the service is next re-evaluated, or None if it waits only for events."""
     begun_at: Instant = 0
     """Time at which a node accepted the current or most recent turn."""
     standby: WarmStandby | None = None
@@ -189,6 +188,8 @@ class Service:
     """Queue of unanswered requests, as (id, text). It is not persisted across a restart."""
     taken: int = 0
     """Number of requests, from the front of the queue, that were passed to the current turn."""
+    batch_size: int = field(default=BASE_BATCH, kw_only=True)
+    """Number of requests that the next turn takes at most."""
     blame: Blame = field(default_factory=Blame)
     """The evidence that decides which requests are rejected."""
     trial: ControlTrial | UpdateTrial | None = None
@@ -220,6 +221,19 @@ class Service:
         return self.trial.node if self.trial else self.row.node
 
     @property
+    def is_idle(self) -> bool:
+        """Whether the service is healthy, and has nothing to do before its next periodic turn."""
+        return not (self.row.job or self.requests or self.update or self.failures)
+
+    @property
+    def awaits_requests(self) -> bool:
+        """Whether the service is idle, has had its first turn, and takes no periodic ones."""
+        return self.is_idle and self.row.turn > 0 and self.row.every_ns >= NEVER_S * SECOND
+
+    def is_look_due(self, now: Instant) -> bool:
+        return self.look_at is not None and self.look_at <= now
+
+    @property
     def is_trying_update(self) -> bool:
         return isinstance(self.trial, UpdateTrial)
 
@@ -240,11 +254,12 @@ class Service:
 
     def take_batch(self) -> tuple[str, ...]:
         """Choose the requests of the next turn, and return their texts. They stay in the queue."""
-        first = list(islice(self.requests, TAKEN_MAX))
+        first = list(islice(self.requests, self.batch_size))
         suspects = self.blame.suspects
         batch = list(takewhile(lambda request: request[0] not in suspects, first)) or first[:1]
-        self.taken = len(batch)
-        return tuple(text for _, text in batch)
+        texts = tuple(text for _, text in batch)
+        self.taken = fitting_count(self.row.spec, texts)
+        return texts[: self.taken]
 
     def take_answered(self) -> list[tuple[str, str]]:
         """Dequeue the requests of the last turn, which have their outcome, and return them."""
@@ -270,9 +285,9 @@ def check_request(service: Service, text: str) -> None:
 
 
 def argument_fault(row: ServiceRow, text: str) -> str:
-    """Return why a full batch of requests with this text is no valid job, or "" if it is one."""
+    """Return why a base batch of requests with this text is no valid job, or "" if it is one."""
     try:
-        job_specs.decode(msgpack.encode(with_requests(row, (text,) * TAKEN_MAX)))
+        job_specs.decode(msgpack.encode(with_requests(row, (text,) * BASE_BATCH)))
     except UNREADABLE as error:
         return str(error)
     return ""

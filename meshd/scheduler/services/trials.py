@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from protocols.job import ANSWERS_OVERFLOW
 from protocols.types import NodeId
 
 _DELIBERATE = ("command-failed", "wasm-failed", "bad-answers", "answers-unsupported")
@@ -110,6 +111,11 @@ class TurnFailure(NamedTuple):
     def cause(self) -> str:
         """The error code, or "killed" if the program has died of SIGKILL or SIGTERM."""
         return "killed" if _KILLED.match(self.message) else self.code
+
+    @property
+    def is_overflow(self) -> bool:
+        """Whether the program's answers were too long for their file."""
+        return self.code == "bad-answers" and ANSWERS_OVERFLOW in self.message
 
     @property
     def is_deliberate(self) -> bool:

@@ -41,6 +41,7 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from meshd.scheduler.placement.job_keys import accepts_single_runs
 from meshd.scheduler.placement.succession import AHEAD_NS, longest_stay
+from meshd.scheduler.services.batch_size import BASE_BATCH, size_after_overflow, size_after_turn
 from meshd.scheduler.services.service import (
     LoggedTurn,
     ProgramUpdate,
@@ -60,7 +61,7 @@ from protocols.jobspec import JobSpec, PlacementSpec
 from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId
 
 LOOK_AGAIN_NS = SECOND
-"""Interval at which a service is re-evaluated."""
+"""Interval at which a service is re-evaluated, unless it is idle."""
 
 FAILURE_BACKOFF = Backoff(SECOND, MINUTE)
 """Pause before a service's next turn, which grows with each consecutive failed turn."""
@@ -166,8 +167,10 @@ class TurnDriver(ABC, Generic[Driven]):
             return effects + self._expire_update(service, now)
         if service.row.job is not None:
             return [*effects, *self._prepare_standby(service, now)]
+        if service.awaits_requests:  # Neither a restart nor an update leaves a turn due.
+            service.due_at = now + service.row.every_ns
         if service.due_at > now:
-            service.look_at = min(service.look_at, service.due_at)
+            service.look_at = _next_look(service, now)
             return effects
         node = self._choose(service, now)
         if node is None:
@@ -243,6 +246,9 @@ class TurnDriver(ABC, Generic[Driven]):
         )
         taken = service.take_answered()  # A restart has lost the callers of a resumed turn.
         service.blame.on_turn_succeeded(row.node, count, [text for _, text in taken])
+        if taken:
+            took_ns = now - service.submitted_at
+            service.batch_size = size_after_turn(row.spec, count, took_ns, answers)
         service.due_at = now if service.requests else max(now, service.begun_at + row.every_ns)
         if service.tenures:
             service.tenures[-1].finish = now
@@ -284,6 +290,9 @@ class TurnDriver(ABC, Generic[Driven]):
         self, service: Driven, failure: TurnFailure, now: Instant
     ) -> list[Effect]:
         """Plan a trial turn if requests may have caused a failure, or else blame the node."""
+        if failure.is_overflow and service.trial is None and service.taken > 1:
+            service.batch_size = size_after_overflow(service.taken)
+            return self._drop_current(service)
         if isinstance(service.trial, ControlTrial):
             trial = service.blame.second_control(service.trial, failure)
         else:
@@ -385,6 +394,7 @@ class TurnDriver(ABC, Generic[Driven]):
             pause_ns = 0 if service.failures else service.row.every_ns
             service.due_at = min(service.due_at, now + pause_ns)
             service.on_success()
+            service.batch_size = BASE_BATCH
             service.blame.on_updated(service.job_node)
         effects = self._drop_current(service) if service.is_trying_update else []
         if failure is None:
@@ -554,6 +564,20 @@ class TurnDriver(ABC, Generic[Driven]):
             return []
         self._release(job)
         return [JobCancelled(job), JobForgotten(job)]
+
+
+def _next_look(service: Service, now: Instant) -> Instant | None:
+    """Return when to re-evaluate a service whose next turn is not due yet, or None for never.
+
+    A service that cannot run anywhere wakes `AHEAD_NS` early, to look up the hosts of that turn.
+    """
+    if service.awaits_requests:
+        return None
+    soon = min(now + LOOK_AGAIN_NS, service.due_at)
+    if not service.is_idle:
+        return soon
+    is_placed = service.place is not None or service.row.spec.placement.nodes
+    return max(soon, service.due_at - AHEAD_NS) if is_placed else service.due_at
 
 
 def _request_count(service: Service, view: JobView) -> int:

@@ -25,6 +25,7 @@ from meshd.core import (
     ServiceUpdateWanted,
     ServiceWanted,
     Started,
+    StatementAccepted,
     TimerFired,
 )
 from meshd.core.rows import RowKind, RowPolicy, decode_count
@@ -86,7 +87,12 @@ class Services(TurnDriver[Service]):
     def next_deadline(self) -> Instant | None:
         services = self._services.values()
         return min(
-            (service.look_at for service in services if not service.row.stopped), default=None
+            (
+                each.look_at
+                for each in services
+                if each.look_at is not None and not each.row.stopped
+            ),
+            default=None,
         )
 
     def remove(self, service: Service) -> list[Effect]:
@@ -116,11 +122,15 @@ class Services(TurnDriver[Service]):
                 return self._on_update_wanted(event, now)
             case Started(rows=rows):
                 return self._restore(rows, now)
+            case StatementAccepted():  # It may have revoked this node.
+                for service in self._services.values():
+                    service.look_at = now
+                return []
             case _:
                 assert isinstance(event, TimerFired)
         effects: list[Effect] = []
         for service in self._services.values():
-            if not service.row.stopped and service.look_at <= now:
+            if not service.row.stopped and service.is_look_due(now):
                 effects += self._advance(service, now)
         return effects
 

@@ -223,7 +223,7 @@ class Serve(PlacedAction, frozen=True, kw_only=True, tag="serve"):
     turns: Annotated[int, Meta(ge=1, le=10_000)] = 10
     """Number of times that the service runs."""
     every: str = "5s"
-    """Interval between turns."""
+    """Interval between turns, or `never` if only requests cause turns after the first."""
     estimate_s: Positive = 1.0
     """Run time of one turn on a node of speed 1, in seconds."""
     program_bytes: BlobSize = 1_000

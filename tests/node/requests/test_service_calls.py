@@ -21,8 +21,11 @@ from meshd.core.service_calls import CallService
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.services import blob_leases, caller, replies
 from meshd.scheduler.services.guarded import removals
+from meshd.scheduler.services.guarded.record import ANSWERS_KEPT
+from meshd.scheduler.services.server import CallServer
 from meshd.scheduler.services.service import LocalOutcome, LoggedTurn
 from protocols.bounds import PAYLOAD_BYTES_MAX
+from protocols.cid import cid_of
 from protocols.codecs import SERVICE_CALLS
 from protocols.features import may_know_service, service_features
 from protocols.job import TurnOutput
@@ -492,3 +495,37 @@ def test_a_log_says_that_it_is_full_or_lacks_the_turns_of_a_leader(world):
     assert "only its latest 64" in call(world, "b", "logs").warnings[0]
     node.service_calls.server._logs.clear()
     assert "with 1 of 1 turns, is gone" in call(world, "b", "logs").warnings[0]
+
+
+def test_a_leader_does_not_search_for_itself(world, monkeypatch):
+    start(world, "a")
+    called = set()
+    on_call = CallServer.on_call
+    world.run_for(SECOND)
+    monkeypatch.setattr(CallServer, "on_call", lambda *args: called.add(args[0]) or on_call(*args))
+    assert ask(world, "a", "1").turn == 2
+    assert called == {world.node("a").service_calls.server}
+
+
+def test_states_that_are_only_in_rows_outlive_the_leader_and_a_crash_of_the_others(world):
+    followers = [each.name for each in start(world, "a").status.guardians[1:]]
+    answers = {id: ask(world, "a", id) for id in "abcdefghijklm"}
+    world.destroy("a")
+    for name in followers:
+        assert world.host(name).blobs.size(answers["m"].state) is None
+        world.kill(name)
+        world.restart(name)
+    for id in list(answers)[-ANSWERS_KEPT:]:
+        assert cid_of(ask(world, followers[0], id).head) == answers[id].state
+    assert ask(world, followers[0], "next").turn == answers["m"].turn + 1
+
+
+def test_a_state_is_rescued_from_the_row_of_a_follower(world, monkeypatch):
+    monkeypatch.setattr("meshd.scheduler.services.guarded.state_rows.WRITE_BEHIND_NS", MINUTE)
+    started = start(world, "a")
+    state = ask(world, "a", "1").state
+    for guardian in started.status.guardians[:2]:
+        world.destroy(guardian.name)
+    rescuer = outsiders(started)[0]
+    assert request(world, rescuer, CallService("x", "state")).state == state
+    assert world.host(rescuer).blobs.size(state)

@@ -9,9 +9,13 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND
 
 
-def wanted(world, origin="a", name="ledger", guardians=3, every_s=1, turns=0, **changes):
+def wanted(
+    world, origin="a", name="ledger", guardians=3, every_s=1, turns=0, command=(), **changes
+):
     program = world.store(origin, b"program")
-    spec = JobSpec(name, "onnx", (ShardSpec(),), model=program, estimate_s=0.1, **changes)
+    spec = JobSpec(
+        name, "onnx", (ShardSpec(command=command),), model=program, estimate_s=0.1, **changes
+    )
     return ServiceWanted(name, msgpack.encode(spec), every_s * SECOND, turns, guardians=guardians)
 
 

@@ -16,6 +16,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.replication.reconfiguration import best_members
 from meshd.scheduler.replication.register import REGISTER_KEY
+from meshd.scheduler.services.caller import POLL_BACKOFF
 from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.services.guarded.record import (
     GROUP_ROW,
@@ -26,6 +27,7 @@ from protocols.errors import InputError, MeshError
 from protocols.features import V7
 from protocols.guard import AppendRows, NodeHeartbeat, Row
 from protocols.jobspec import PlacementSpec, RegionSpec
+from protocols.service import NEVER_S
 from protocols.types import HOUR, SECOND
 from sim.lazy_world import LazyWorld
 from sim.world import World, WorldOptions
@@ -219,3 +221,11 @@ def test_invalid_messages_are_refused_and_create_no_service():
         arrived = PayloadArrived("p", source, SERVICE_GUARD_PORT, payload, world.now, (), ())
         assert guarded.handle(arrived, world.now)[0].fields["node"] == source
     assert guarded.view() == ()
+
+
+@pytest.mark.long
+def test_the_origin_of_a_service_without_periodic_turns_polls_ever_more_rarely():
+    world = serve(ring_world(), "Svalbard", every_s=NEVER_S)
+    world.run_for(75 * SECOND)
+    wait_ns = world.node("Svalbard").service_calls.caller.next_deadline() - world.now
+    assert wait_ns > POLL_BACKOFF.first_ns

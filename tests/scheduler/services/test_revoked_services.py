@@ -6,6 +6,7 @@ import pytest
 
 from meshd.core import RecordsLoaded
 from protocols.certificate import Revocations
+from protocols.service import NEVER_S
 from protocols.types import SECOND
 from sim.scenario.actions import Serve
 from sim.scenario.workload import modelled_service_turn
@@ -16,10 +17,13 @@ from tests.sim.operator_steps import start_service
 from tests.sim.sample_worlds import cabled
 
 
-def test_the_service_of_a_revoked_node_stays_cancelled_with_that_reason() -> None:
+@pytest.mark.parametrize("every_s", [1, NEVER_S])
+def test_the_service_of_a_revoked_node_stays_cancelled_with_that_reason(every_s: int) -> None:
     world = cabled("ab", physics=ONE)
     world.run_for(2 * SECOND)
-    start_service(world, "a", "count", *modelled_service_turn(1, Serve(source="a")), SECOND)
+    start_service(
+        world, "a", "count", *modelled_service_turn(1, Serve(source="a")), every_s * SECOND
+    )
     world.run_for(5 * SECOND)
     origin = world.host("a")
     world.inject(origin, RecordsLoaded((operator_says(world, Revocations((serial_of(origin),))),)))
@@ -34,8 +38,9 @@ def test_the_service_of_a_revoked_node_stays_cancelled_with_that_reason() -> Non
 
 
 @pytest.mark.long
-def test_the_guardians_of_a_revoked_node_stop_its_service() -> None:
-    world = serve(full_mesh(operators=1))
+@pytest.mark.parametrize("every_s", [1, NEVER_S])
+def test_the_guardians_of_a_revoked_node_stop_its_service(every_s: int) -> None:
+    world = serve(full_mesh(operators=1), every_s=every_s)
     revocation = operator_says(world, Revocations((serial_of(world.host("a")),)))
     world.inject(world.host("b"), RecordsLoaded((revocation,)))
     world.run_for(15 * SECOND)

@@ -100,3 +100,17 @@ def test_the_swarm_runs_a_service_in_a_fleet_without_lasers():
     assert drawn.shape == "passes"
     assert any(isinstance(action, Serve) for action in drawn.scenario.timeline)
     assert run_seed(drawn.seed).details == ""
+
+
+@pytest.mark.long
+def test_a_service_whose_interval_is_never_takes_later_turns_only_for_requests(tmp_path):
+    body = """
+        await mesh.run_until(4)
+        await mesh.do("kill", nodes="a", lasting="10s")
+        await mesh.run_until(20)
+        await mesh.do("ask-service", source="b", id="x")
+        await mesh.run_until(60)
+    """
+    timeline = [TRIANGLE["timeline"][0] | {"every": "never"}]
+    keys = {"timeline": timeline, "duration": "60s", "liveness": {"at": "25s", "within": "35s"}}
+    assert run(tmp_path, body, **TRIANGLE | keys).counters["service_turns"] == 2

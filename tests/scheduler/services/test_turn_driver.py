@@ -15,13 +15,15 @@ from meshd.core import (
     ShardFinished,
 )
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.services.batch_size import TAKEN_MAX
 from meshd.scheduler.services.service import LOGGED_TURNS_MAX
 from meshd.scheduler.services.status import describe_failure, status_of
 from meshd.scheduler.services.unguarded import OUTCOMES_MAX
 from protocols.bounds import TEXT_MAX
 from protocols.features import V8
-from protocols.job import TurnOutput
+from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_OVERFLOW, TurnOutput
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
+from protocols.service import NEVER_S
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.engine.modelled_shards import ModelledWorkers
 from sim.world import World
@@ -53,6 +55,8 @@ class Bank:
                     shard.run, "command-failed", "overdrawn", turn=TurnOutput(None, "no!")
                 )
             lines = "".join(f"{text}\n" for text in shard.command[1:] if text != "mute")
+            if len(lines.encode()) > ANSWERS_BYTES_MAX:
+                return ShardFinished(shard.run, "bad-answers", ANSWERS_OVERFLOW)
             turn = TurnOutput(
                 lines.encode() if shard.command[1:] and host not in self.old else None, "ran"
             )
@@ -283,3 +287,33 @@ def test_the_log_the_outcomes_and_messages_are_bounded(bank):
     assert bank.ask(*"x" * OUTCOMES_MAX)[0] == "not-running" and "0" not in service.outcomes
     message = describe_failure("bank", service.row.spec, "crashed", "x" * TEXT_MAX + "end")
     assert len(message) == TEXT_MAX and message.endswith("end")
+
+
+def test_a_quick_program_gets_the_largest_batches(bank):
+    service = bank.start("a")
+    assert bank.ask(*"x" * 150) == [b"x"] * 150
+    assert max(each.requests for each in service.log) == TAKEN_MAX
+
+
+def test_answers_that_overflow_shrink_the_batch_and_blame_no_request(bank):
+    service = bank.start("a")
+    long = "é" * 1_000
+    assert bank.ask("x", *[long] * 20) == [b"x", *[long.encode()] * 20]
+    runs = [(each.requests, each.code) for each in service.log]
+    assert runs[2:] == [(20, "bad-answers"), (5, ""), (8, ""), (7, "")]
+
+
+def test_an_idle_service_sleeps_until_its_turn_or_for_good_if_it_takes_none(bank):
+    service = bank.start("a")
+    world = bank.world
+    assert world.node("a").services.next_deadline() == service.due_at
+    until = world.now + SECOND
+    bank.send(ServiceUpdateWanted("bank", "new", bank.spec("new"), until, NEVER_S * SECOND))
+    world.run_for(SECOND)
+    assert world.node("a").services.next_deadline() is None
+    world.kill("a")
+    world.restart("a")
+    world.run_for(2 * SECOND)
+    assert (bank.status.turn, bank.status.message) == (1, "")
+    assert bank.ask("x") == [b"x"]
+    assert world.node("a").services.next_deadline() is None

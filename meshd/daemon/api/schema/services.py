@@ -26,7 +26,7 @@ class StartServiceRequest(Request, frozen=True):
     `limits.wall_s` is the timeout of a turn.
     """
     every_s: float = 10.0
-    """Interval between turns; at least 0.1 seconds."""
+    """Interval between turns; at least 0.1 seconds. The maximum, 3155760000, means never."""
     guardians: Annotated[int, Meta(ge=1, le=GUARDIANS_MAX)] = 1
     """Number of nodes that replicate the state: 3, 5 or 7, or 1 for this daemon alone."""
     state: str | None = None
@@ -76,7 +76,7 @@ class ServiceSummary(msgspec.Struct):
     region: JsonObject | None
     """The region over which the service runs; null if it has none, and for a served model."""
     every_s: float
-    """Interval between turns; 0 for a served model."""
+    """Interval between turns; 3155760000 for never, and 0 for a served model."""
     begun_at: str
     """Time at which the service was started."""
     turns: int

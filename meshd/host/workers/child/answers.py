@@ -10,7 +10,7 @@ from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.sandbox.beneath import open_beneath
 from protocols.errors import MeshError
-from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_VARIABLE
+from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_OVERFLOW, ANSWERS_VARIABLE
 
 _PATH = "out/.answers"
 """The file's path in the working directory. A WebAssembly module can write only below `out`."""
@@ -37,7 +37,7 @@ def take_answers(folder: RunFolder) -> bytes | None:
         raise_if_passing(error)
         raise _refusal("is not a readable, regular file; write to that path itself") from None
     if len(data) > ANSWERS_BYTES_MAX:
-        raise _refusal(f"has more than {ANSWERS_BYTES_MAX:,} bytes; write shorter answers")
+        raise _refusal(f"{ANSWERS_OVERFLOW}; write shorter answers")
     try:
         data.decode()
     except UnicodeDecodeError as error:
