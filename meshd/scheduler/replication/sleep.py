@@ -32,8 +32,11 @@ SLEEP_MAX_NS = 5 * MINUTE
 DEADLINE_SHARE = 10
 """Minimum ratio of the time that is left until a job's deadline to one sleep of its group."""
 
+ALARM_NS = 500 * MILLISECOND
+"""Time for which a follower that wakes takes its leader to have been silent already."""
+
 DETECTION_NS = 2_500 * MILLISECOND
-"""Time for which a follower that wakes takes its leader to have been silent already.
+"""Time for which a woken follower takes its leader to have been silent once a node is suspected.
 
 The failure detector needs about this long, so an election starts when it would without sleep.
 """
@@ -53,6 +56,9 @@ class PeerWatch(Protocol):
 
     def can_sleep(self, node: NodeId) -> bool:
         """Return whether a node's release understands offers of sleep."""
+
+    def has_suspects(self) -> bool:
+        """Return whether any node is suspected or declared dead. It may be a relay."""
 
     def epochs(self, node: NodeId, now: Instant) -> object | None:
         """Return a value that changes whenever this node or another restarts or refutes.
@@ -91,6 +97,8 @@ class GroupSleep:
     """The pauses that a leader has offered to its followers, or that a follower has accepted."""
     remind_at: Instant | None = None
     """Time at which `on_output` must be called to send the reminders, or None."""
+    awaited_leader: NodeId | None = None
+    """The leader from which this follower has had no append since it woke, or None."""
     _reminders: dict[NodeId, RaftMessage] = field(default_factory=dict)
     _unheard_since: dict[NodeId, Instant] = field(default_factory=dict)
     """The time at which each follower's pause ended, if it has not answered since."""
@@ -105,6 +113,11 @@ class GroupSleep:
     def sleepers(self) -> list[NodeId]:
         """The members from which this one expects no heartbeat or reply for now."""
         return [node for node, pause in self.pauses.items() if pause.is_agreed]
+
+    @property
+    def is_watching(self) -> bool:
+        """Whether `review` could change anything."""
+        return bool(self.pauses or self.awaited_leader)
 
     @property
     def is_in_doubt(self) -> bool:
@@ -137,9 +150,8 @@ class GroupSleep:
             self._reminders[node] = pause.reminder
             self.remind_at = now + raft.pace.stretch(REMINDER_NS if raft.is_leader else 0)
             if (progress := raft.followers.get(node)) is None:
-                timeout_ns = raft.election_timeout_ns(now) + raft.config.trip_ns(node, now)
-                silent_ns = raft.pace.stretch(DETECTION_NS)
-                raft.election_at = min(raft.election_at, now + timeout_ns - silent_ns)
+                self.awaited_leader = node
+                self._hasten_election(node, ALARM_NS, now)
             elif pause.is_agreed:
                 self._unheard_since[node] = now
                 progress.heard_at = now - raft.pace.stretch(LEADER_HEARTBEAT_NS)
@@ -147,15 +159,22 @@ class GroupSleep:
                     progress.next_send_at = now
         self.pauses = {}
 
-    def review(self, now: Instant) -> bool:
-        """Wake the group if a condition of its sleep no longer holds, and return whether it did."""
+    def _hasten_election(self, leader: NodeId, silent_ns: Duration, now: Instant) -> None:
+        raft = self.raft
+        timeout_ns = raft.election_timeout_ns(now) + raft.config.trip_ns(leader, now)
+        raft.election_at = min(raft.election_at, now + timeout_ns - raft.pace.stretch(silent_ns))
+
+    def review(self, now: Instant) -> None:
+        """Wake the group if a condition of its sleep no longer holds."""
         for node, pause in self.pauses.items():
             ends_at = self.watch.route_ends_at(node, now) if self.raft.is_leader else None
             is_cut_short = ends_at is not None and ends_at < pause.until
             if is_cut_short or self._epochs(node, pause.until, now) != pause.epochs:
                 self.rouse(now)
-                return True
-        return False
+                break
+        if self.awaited_leader and self.watch.has_suspects():
+            self._hasten_election(self.awaited_leader, DETECTION_NS, now)
+            self.awaited_leader = None
 
     def _epochs(self, node: NodeId, until: Instant, now: Instant) -> object | None:
         """Return the epochs on which a pause towards a node rests, or None if there may be none."""
@@ -173,10 +192,12 @@ class GroupSleep:
         raft = self.raft
         if type(message) is RequestVote:  # A voter that refuses may have to stand itself.
             self.rouse(now)
+            if self.awaited_leader:
+                self._hasten_election(self.awaited_leader, DETECTION_NS, now)
         output = raft.on_message(source, message, now)
         if type(message) is AppendReply and (self.pauses or self._unheard_since):
             self._on_reply(source, message, now)
-        elif type(message) is AppendRows and (self.pauses or message.sleep_ns):
+        elif type(message) is AppendRows and (self.is_watching or message.sleep_ns):
             self._on_append(source, message, output, now)
         return output
 
@@ -188,6 +209,7 @@ class GroupSleep:
         if (append.term, leader) != (raft.hard_state.term, raft.hard_state.voice):
             return
         self.pauses = {}
+        self.awaited_leader = None
         sleep_ns = append.sleep_ns or 0
         is_current = raft.hard_state.held == (append.term, append.version) and raft.has_blobs
         is_valid = 0 < sleep_ns <= raft.pace.stretch(SLEEP_MAX_NS)
@@ -223,6 +245,7 @@ class GroupSleep:
         if facts != self._facts:
             self._facts = facts
             self._next_offer_at = {}
+            self.awaited_leader = None
             self.rouse(now)
             if unheard := self._unheard_since:
                 self._unheard_since = {n: at for n, at in unheard.items() if n in raft.followers}

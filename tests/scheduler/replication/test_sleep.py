@@ -123,7 +123,7 @@ def test_a_sleeper_without_a_quorum_never_reports_itself_as_the_leader(monkeypat
     world = idle("service")
     swallow_messages(world, monkeypatch)
     assert [roles_found(world, 1) for _ in range(3)] == [[], [], ["guardian"]]
-    assert takeover_s(world) < 3
+    assert takeover_s(world) < 5  # With the 3 s above, that is the longest election timeout.
 
 
 def offered(sleep_ns):

@@ -56,6 +56,9 @@ class GuardianRoutes:
     def can_sleep(self, node: NodeId) -> bool:
         return self._router.directory.supports(node, abilities.SLEEPING_GROUPS)
 
+    def has_suspects(self) -> bool:
+        return bool(self._router.directory.verdicts)
+
     def epochs(self, node: NodeId, now: Instant) -> object | None:
         return self._gaps.epochs(node, now)
 

@@ -31,7 +31,7 @@ class ReplicaTable:
         self.led_groups: Counter[NodeId] = Counter()
         """Number of live groups that this node leads, for each of their followers."""
         self.sleeping: set[JobId] = set()
-        """The live replicas that have offered or accepted sleep."""
+        """The live replicas that sleep or have only just woken."""
         self._followers: dict[JobId, tuple[NodeId, ...]] = {}
         self._ended: list[tuple[Instant, JobId]] = []
         """A heap of the replicas that are not live, by their job's deadline."""
@@ -98,7 +98,7 @@ class ReplicaTable:
         self._queued_elections.set(name, None)
         if not replica.raft.is_candidate:
             self._electing.discard(name)
-        if replica.sleep.pauses:
+        if replica.sleep.is_watching:
             self.sleeping.add(name)
         elif name in self.sleeping:
             self.sleeping.remove(name)

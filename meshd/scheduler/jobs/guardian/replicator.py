@@ -534,7 +534,7 @@ class JobReplicator:
     # --- idle groups ----------------------------------------------------------------------------
 
     def sleeping(self) -> list[ReplicatedJob]:
-        """Return the replicas that have offered or accepted sleep."""
+        """Return the replicas that sleep or have only just woken."""
         return [self.live[name] for name in sorted(self._table.sleeping)]
 
     def rouse(self, job: JobId, now: Instant) -> None:
@@ -546,8 +546,8 @@ class JobReplicator:
     def review_sleep(self, now: Instant) -> None:
         """Wake the groups for which a new verdict, presence or route is a sign of trouble."""
         for replica in self.sleeping():
-            if replica.sleep.review(now):
-                self._table.refresh(replica.raft.job, now)
+            replica.sleep.review(now)
+            self._table.refresh(replica.raft.job, now)
 
     def _may_quiesce(self, node: NodeId, now: Instant) -> bool:
         """Return whether the idle groups that this node leads may share a heartbeat to `node`."""
