@@ -20,6 +20,7 @@ PACKETS = (
         "",
         "store-full",
     ),
+    Limit("idle connections that a Python program keeps", "meshd.client:IDLE_CONNECTIONS_MAX"),
     Limit(
         "open requests of one resident program",
         "meshd.daemon.api:PROGRAM_REQUESTS_MAX",
@@ -157,6 +158,11 @@ LINKS = (
     Limit(
         "extra time for which a busy node's load beacon stays valid",
         "meshd.scheduler.placement:BEACON_HOLD_MAX_NS",
+        "ns",
+    ),
+    Limit(
+        "extra validity of a load beacon after ten steadily busy minutes",
+        "meshd.scheduler.placement:LASTING_HOLD_MAX_NS",
         "ns",
     ),
     Limit("size of one frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"),

@@ -63,6 +63,7 @@ JOBS = (
         "running jobs that a coordinator gives one guardian of release 0.4.0",
         "meshd.scheduler.jobs:EARLIER_GUARDIAN_JOBS_MAX",
     ),
+    Limit("one sleep of an idle Raft group", "meshd.scheduler.replication:SLEEP_MAX_NS", "ns"),
     Limit(
         "elections that a node runs at a time (others wait)", "meshd.scheduler.jobs:ELECTIONS_MAX"
     ),
@@ -206,6 +207,7 @@ JOBS = (
     ),
     Limit("turns in the log of a service", "meshd.scheduler.services:LOGGED_TURNS_MAX"),
     Limit("characters in a request to a service", "protocols:TEXT_MAX", "", "bad-request"),
+    Limit("words of a command", "protocols.jobspec:ARGUMENTS_MAX"),
     Limit("requests in one turn of a service", "meshd.scheduler.services:TAKEN_MAX"),
     Limit(
         "states and new programs of services that a node keeps for transfers in progress",
