@@ -207,7 +207,7 @@ JOBS = (
     ),
     Limit("turns in the log of a service", "meshd.scheduler.services:LOGGED_TURNS_MAX"),
     Limit("characters in a request to a service", "protocols:TEXT_MAX", "", "bad-request"),
-    Limit("words of a command", "protocols.jobspec:ARGUMENTS_MAX"),
+    Limit("words of a command", "protocols:ARGUMENTS_MAX"),
     Limit("requests in one turn of a service", "meshd.scheduler.services:TAKEN_MAX"),
     Limit(
         "states and new programs of services that a node keeps for transfers in progress",
