@@ -473,13 +473,20 @@ class StageInputs(Invariant):
     def _excuse_last_starts(self, host: Host, job: JobId, effects: Sequence[Effect]) -> None:
         """Accept the inputs of a pipeline shard that is held just before its leader steps down.
 
-        The leader may start it at once, but has no state after the event that would show so.
+        The leader may start it at once, but has no state after the event that would show so. It may
+        also start a waiting shard on an output that is reported in that event, but on no other.
         """
-        reports = (each for each in effects if isinstance(each, ReportJob) and each.job == job)
+        reports = [each for each in effects if isinstance(each, ReportJob) and each.job == job]
         held = {each.shard for each in reports if each.what == "held"}
+        finished = {(each.node, job, each.shard) for each in reports if each.what == "finished"}
+        outputs = [
+            (Input(self._made[node, run], node),)
+            for (node, lease), run in self._runs.items()
+            if (node, *lease[:2]) in finished and (node, run) in self._made
+        ]
         for (leader, (name, shard, _)), due in self._due.items():
-            if (leader, name) == (host.id, job) and shard in held and not due:
-                due.append(())
+            if (leader, name) == (host.id, job) and not due:
+                due.extend([()] if shard in held else outputs)
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._forgotten.update(key for key in self._due if key[0] == host.id)

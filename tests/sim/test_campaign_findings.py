@@ -57,6 +57,7 @@ FINDINGS = {
     "second-holder-lost-between-contacts": "A dead node is not awaited for its passes.",
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
     "adoption-and-handover-in-one-frame": "A leader may adopt a run just before it steps down.",
+    "output-and-handover-in-one-frame": "A leader may pass on an output just before it steps down.",
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
     "maker-that-knows-only-a-suspect": "A maker that is cut off waits for a second holder.",
     "failed-dial-resolves-a-tag": "A node that is known only from a dial gets a vertex.",
