@@ -208,7 +208,8 @@ class ChainScenario:
         actions = [self._fault("isolate one", job.source, cut_s, healed_s)]
         if rng.random() < 0.6:
             paused = rng.choice(self._names[1:3])
-            actions.append(self._fault("pause", paused, healed_s - 1, healed_s + 4))
+            # After a longer pause, the sleeping followers of a successor would replace it.
+            actions.append(self._fault("pause", paused, healed_s - 1, healed_s + 3))
         return actions
 
     def _absent_sink_and_maker(self, job: Submit) -> list[Action]:
