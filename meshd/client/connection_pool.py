@@ -43,7 +43,7 @@ class ConnectionPool:
         for channel, earlier in reversed(self._idle.copy().items()):
             if not self._is_valid(earlier):
                 self._discard(channel)
-            elif earlier.address == ticket.address and self._idle.pop(channel, None):
+            elif earlier.address == ticket.address and self._idle.pop(channel, None) is not None:
                 if _is_open_and_silent(channel):
                     return channel
                 channel.close()

@@ -12,6 +12,7 @@ from typing import cast
 import pytest
 from _pytest.runner import runtestprotocol  # pytest has no public way to run an item again.
 
+from meshd.host.adapters.private_parts import tear_down_fixtures
 from sim.pytest_support.journal import FaultEntry, MeshJournalEntry
 
 RERUNS_MAX = 100
@@ -81,7 +82,7 @@ def run_item(item: pytest.Function, omitted: Sequence[FaultEntry] = ()) -> ItemR
 
 def tear_down_wider_scopes(item: pytest.Item, following: pytest.Item | None) -> pytest.TestReport:
     """End the fixtures that the following test does not share, and return the report of that."""
-    tear_down = partial(item.session._setupstate.teardown_exact, following)
+    tear_down = partial(tear_down_fixtures, item.session, following)
     interrupts = (pytest.exit.Exception, KeyboardInterrupt)
     capture = item.config.pluginmanager.get_plugin("capturemanager")
     with capture.item_capture("teardown", item) if capture else nullcontext():

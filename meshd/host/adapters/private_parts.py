@@ -1,6 +1,6 @@
-"""The private parts of asyncio, threading and trio that running programs in simulated time needs.
+"""The private parts of asyncio, threading, trio and pytest that simulating users' programs needs.
 
-`tests/sim/drivers/test_real_waits.py` and `test_program_styles.py` fail if one of them changes.
+The tests of real waits, of program styles and of the pytest plugin fail if one of them changes.
 """
 
 from __future__ import annotations
@@ -58,3 +58,8 @@ def waiting_on(condition: Any, waiter: object) -> Iterator[None]:
         condition._acquire_restore(saved)
         with suppress(ValueError):  # `notify` has removed it.
             condition._waiters.remove(waiter)
+
+
+def tear_down_fixtures(session: Any, following: object) -> None:
+    """End the fixtures of a pytest session that its following test does not share."""
+    session._setupstate.teardown_exact(following)
