@@ -106,9 +106,9 @@ async def test_a_failed_command_keeps_the_ends_of_its_streams(harness: WorkerHar
 def test_a_log_does_not_drop_the_start_of_live_output_for_standard_error() -> None:
     log = JobLog()
     log.add(0, 0, NodeId("a"), "o" * LOG_CHARS_MAX, 0)
-    for text in ("x", "e" * LOG_CHARS_MAX):
+    for text in ("h" * LOG_CHARS_MAX, "x", "e" * LOG_CHARS_MAX):
         log.add(0, 0, NodeId("a"), text)
-    assert [line.text[0] for line in log.since(0)] == ["o", "e"]
+    assert [line.text[0] for line in log.since(0)] == ["o", "h", "e"]
 
 
 def test_a_server_and_its_twin_are_warned_once_if_they_share_the_network() -> None:
