@@ -143,6 +143,9 @@ class FlowControl:
             patient_until = due_at + min(patience_ns, self._router.pace.stretch(PATIENCE_MAX_NS))
             wake_at = max(wake_at, min(patient_until, expiry(packet)))
         if tries > 1:
+            lane = link.lanes[packet.priority]
+            lane.repeated_bytes += frame_bytes(packet)
+            lane.repeated_at = now
             self._custody.update(replace(custody, wake_at=wake_at, tries=tries))
             return
         self._custody.update(
@@ -168,6 +171,8 @@ class FlowControl:
         link.late_ns = max(late_ns, link.late_ns * 7 // 8)
         lane = link.lanes[packet.priority]
         lane.answered = custody.sent_at, now
+        if custody.sent_at >= lane.repeated_at:
+            lane.repeated_bytes = 0
         if custody.tries == 1 and lane.may_learn(now - custody.sent_at):
             lane.on_answer(custody.sent_at, custody.ahead_bytes, frame_bytes(packet), now)
         if packet.priority is not Priority.BULK:
@@ -197,7 +202,8 @@ class FlowControl:
         While a slow link is still acknowledging packets that were sent earlier, this packet is
         presumed to be queued behind them rather than lost. Nor is it lost while a standing link
         is still transmitting it, at a rate that may have been measured only since it was sent. On
-        such a link, the packets of other priorities may be ahead of it too.
+        such a link, the packets of other priorities may be ahead of it too, and so may needless
+        retransmissions, each of which would otherwise cause the next.
         """
         if custody.sent_to is None or not custody.tries:
             return 0
@@ -211,6 +217,7 @@ class FlowControl:
             return sending_ns and min(sent_by, expiry(custody.packet))
         since = max(lane.answered[1], custody.sent_at) if others_ns else lane.answered[1]
         next_at = since + 2 * others_ns + round(frame_bytes(custody.packet) * lane.byte_ns)
+        next_at += round(lane.repeated_bytes * byte_ns)
         margin_ns = self._router.local_health.pace.stretch(ACK_MARGIN_NS)
         return min(next_at + margin_ns, expiry(custody.packet))
 

@@ -150,6 +150,10 @@ class Lane:
         """The time that a byte has lately taken, or 0 if nothing contradicts the plan."""
         self.answered: tuple[Instant, Instant] | None = None
         """The times at which the latest acknowledged packet was sent and acknowledged."""
+        self.repeated_bytes: int = 0
+        """Size of the retransmissions that may still occupy the link."""
+        self.repeated_at: Instant = 0
+        """Time of the latest retransmission, which has passed once a later packet is answered."""
 
     # --- the window -------------------------------------------------------------------------------
 
