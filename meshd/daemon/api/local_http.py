@@ -6,6 +6,7 @@ TCP ports are served by hypercorn.
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -97,6 +98,7 @@ class _Exchange:
         self._unsent = bytearray()
         self._writing = trio.Lock()
         self._is_flush_due = False
+        self._body_bytes_left: float = math.inf
 
     async def run(self, app: ASGIApp) -> None:
         with suppress(Exception):  # the application has logged it and tried to respond
@@ -142,14 +144,24 @@ class _Exchange:
         return {"type": "http.disconnect"}
 
     async def _send(self, message: Message) -> None:
+        """Send a part of the response, which ends with the last byte that the client expects.
+
+        The client may then send its next request, and a large one ends this one's handler.
+        """
+        is_head = self._request.method == b"HEAD"
         if message["type"] == "http.response.start":
             head = h11.Response(status_code=message["status"], headers=message["headers"])
             self._unsent += self._http.send(head)
+            length = dict(head.headers).get(b"content-length", math.inf)
+            self._body_bytes_left = 0 if is_head else float(length)
         else:
-            if message.get("body") and self._request.method != b"HEAD":
+            if message.get("body") and not is_head:
                 self._unsent += self._http.send(h11.Data(message["body"]))
+                self._body_bytes_left -= len(message["body"])
             if not message.get("more_body"):
-                self._unsent += self._http.send(h11.EndOfMessage())
+                self._body_bytes_left = 0
+        if not self._body_bytes_left and self._http.our_state is h11.SEND_BODY:
+            self._unsent += self._http.send(h11.EndOfMessage())
         if self._http.our_state is not h11.SEND_BODY or len(self._unsent) >= BUFFER_BYTES:
             await self._flush()
         elif not self._is_flush_due:

@@ -14,6 +14,8 @@ import pytest
 import trio
 import trio.testing
 from hypercorn.config import Config
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
 from trio.to_thread import run_sync
 
 from meshd.client import connection_pool
@@ -218,3 +220,22 @@ async def test_a_daemon_that_was_frozen_past_its_idle_timeout_still_answers(mock
     assert nursery.child_tasks
     await ours.send_all(b"GET / HTTP/1.1\r\nhost: meshd\r\n\r\n")
     assert (await ours.receive_some()).startswith(b"HTTP/1.1 403")
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+async def test_a_large_request_may_follow_a_download_whose_handler_has_not_ended(tmp_path, method):
+    async def slow_to_end() -> AsyncIterator[bytes]:
+        yield b"whole"
+        await trio.sleep_forever()
+
+    async def app(scope, receive, send) -> None:
+        body = await Request(scope, receive).body()
+        download = StreamingResponse(slow_to_end(), headers={"content-length": "5"})
+        await (Response(str(len(body))) if body else download)(scope, receive, send)
+
+    client = Client(tmp_path)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(serve_control_socket, app, tmp_path)
+        await run_sync(client.request, method, "/", None)
+        assert await run_sync(client.request, "PUT", "/", bytes(200_000)) == b"200000"
+        nursery.cancel_scope.cancel()
