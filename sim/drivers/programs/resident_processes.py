@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from meshd.apps.executor.inheritance import Inheritance
 from meshd.base.resident_variables import FOLDER_VARIABLE
 from meshd.base.shard_node import NODE_VARIABLE
 from meshd.client import function_job
@@ -167,6 +168,8 @@ def _refuse_outside_run(_: object) -> NoReturn:
 def _install_stable_jobs(changes: Replacements) -> None:
     changes.replace(function_job, "_pickle", _without_code_folder, resident_run)
     changes.replace(function_job, "_modules_of", _without_code_folder, resident_run)
+    # The variables and the seed that the test has set are not those of the program's process.
+    changes.replace(Inheritance, "warn_of_what_stays", lambda *_: None, resident_run)
 
 
 def _without_code_folder(run: ResidentRun, real: Any, *arguments: Any) -> Any:
@@ -179,4 +182,4 @@ def _without_code_folder(run: ResidentRun, real: Any, *arguments: Any) -> Any:
 
 
 _STABLE_JOBS = Replacements(_install_stable_jobs)
-"""The changes that keep temporary paths out of a program's jobs, so that a seed repeats them."""
+"""The changes that keep the test's process out of a program's jobs, so that a seed repeats them."""

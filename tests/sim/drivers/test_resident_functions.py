@@ -195,7 +195,8 @@ def test_only_functions_with_installed_requirements_are_accepted(mesh):
     assert printed(mesh) == ["up"]
 
 
-def test_a_seed_repeats_a_program_with_jobs_and_errors():
+def test_a_seed_repeats_a_program_with_jobs_and_errors(monkeypatch):
+    monkeypatch.setenv("SET_BY_THE_TEST_OF_A_RESIDENT", "1")
     source = """
         from meshd.client import Job
 
