@@ -219,7 +219,7 @@ def parse_rate(text: str, unit_bps: float = 1.0) -> float:
     Raises:
         InputError: "bad-rate" if the text is not a positive, finite rate with a unit.
     """
-    found = _RATE.fullmatch(text.strip())
+    found = _RATE.fullmatch(" ".join(text.split()))  # Any Unicode space may precede the unit.
     rate = float(found[1]) * BPS_IN[found[2].upper()] if found else 0.0
     if not 0 < rate < math.inf:
         raise InputError("bad-rate", f"not a rate: {text!r}; write 500kbps, 100Mbps or 2.5Gbps")

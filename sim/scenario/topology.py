@@ -276,7 +276,7 @@ def _with_true_catalog(topology: Topology, scenario: Scenario) -> Topology:
         policy = replace(topology.policy, age_margin=False)
         later = loaded.sky.with_links(sky.booked, ())
         passes = build_plan(later, policy, plan.start, plan.end, lasers=False)
-    warnings = loaded.during(plan.start, plan.end).warnings(scenario.start)
+    warnings = loaded.during(plan.start, plan.end).warnings(scenario.start, scenario.end)
     if policy.isl != "none":
         warnings.append("it moves only the passes over stations; lasers keep their contacts")
     return replace(
@@ -324,7 +324,7 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
         where = "duration" if error.code == "plan-too-large" else "link"
         raise ScenarioError(error.message, where) from None
     has_files = scenario.catalog or scenario.bookings
-    warnings = tuple(loaded.warnings(scenario.start)) if has_files else stacked
+    warnings = tuple(loaded.warnings(scenario.start, scenario.end)) if has_files else stacked
     warnings += tuple(starvation_warnings(plan, policy, 'ground = "fair" in [link]'))
     warnings += tuple(unusable_laser_warnings(plan))
     own = tuple(kinds[name] for name in names)

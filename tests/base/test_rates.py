@@ -141,3 +141,8 @@ def test_a_slow_hop_of_a_transfer_is_printed_in_kilobits(capsys):
     hop = {"from": "1", "to": "2", "wait_s": 0, "sending_s": 1, "light_ms": 0, "rate_bps": 8e3}
     _print_transfer({"size_bytes": 1_000, "arrive": "noon", "takes_s": 1, "hops": [hop]})
     assert " 8 kb/s" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("space", ["\xa0", "\u202f", "\u2009", "  "])
+def test_any_space_may_stand_before_the_unit_of_a_rate(space):
+    assert parse_rate(f"2.5{space}Gb/s") == 2.5e9

@@ -38,7 +38,7 @@ _FORM = "write LATITUDE,LONGITUDE or NAME=LATITUDE,LONGITUDE,METRES, and put ; b
 """The syntax hint that is appended to errors about a malformed place."""
 
 _FILE_ENDING = re.compile(
-    r"(\.([ct]sv|txt|dat|(geo|topo|nd)?jsonl?|km[lz]|gpx|gpkg|shp|xls[xm]?|ods|parquet|xml|toml"
+    r"(\.([ct]sv|txt|dat|(geo|topo|nd)?json[ls]?|km[lz]|gpx|gpkg|shp|xls[xm]?|ods|parquet|xml|toml"
     r"|ya?ml|[gx]z|bz2|zip)|[/\\][^/\\=]*\.[a-z]+)$",
     re.I,
 )

@@ -11,7 +11,7 @@ from meshd.host.adapters.user_files import read_user_text
 GEOJSON_BYTES_MAX = 32 << 20
 """Maximum size of a GeoJSON file that defines a region."""
 
-_FILE_NAME = re.compile(r"\.(geo)?json(\.gz|\.zip)?\Z", re.IGNORECASE)
+_FILE_NAME = re.compile(r"\.(geo|nd)?json[ls]?(\.gz|\.zip)?\Z", re.IGNORECASE)
 """Pattern of the endings by which a path is told from the name of a region."""
 
 

@@ -20,7 +20,7 @@ from meshd.orbits.sky.formats.detect import read_document
 from meshd.orbits.sky.formats.hypatia import read_folder
 from meshd.orbits.sky.hypatia_presets import HYPATIA_RULES, preset_folder
 from meshd.orbits.sky.presets import shells_of
-from meshd.orbits.sky.propagate import Sgp4
+from meshd.orbits.sky.propagate import PropagationFailure, Sgp4
 from meshd.orbits.sky.rules import SKY_RULES, UPDATE_RULES_MIN, FiledSet, identify
 from meshd.orbits.sky.sky import Sky, sky_from_folder, sky_from_parts, sky_from_shells
 from meshd.orbits.sky.staleness import describe_stale_elements
@@ -32,6 +32,9 @@ from protocols.types import MINUTE, Instant
 
 REFUSED_LISTED = 5
 """Maximum number of rejected entries listed in a warning. `LoadedSky.refused` has them all."""
+
+_DECAY_SAMPLES_MAX = 32
+"""Maximum number of instants of a period at which satellites are checked for a position."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +73,12 @@ class LoadedSky:
         """Return a copy that keeps only the newest element set of each satellite."""
         return self.during((1 << 63) - 2, (1 << 63) - 1)
 
-    def warnings(self, at: Instant) -> list[str]:
+    def warnings(self, at: Instant, until: Instant | None = None) -> list[str]:
         """Return all warnings about using this constellation at `at`, one line each.
 
         They cover rejected entries, suspicious input, stale elements, elements from the future,
-        stacked planes, and satellites without a position.
+        stacked planes, and satellites without a position. With `until`, they also cover satellites
+        that lose their position before then.
         """
         elements = self.sky.during(at, at + 1).elements
         lines = [
@@ -95,7 +99,27 @@ class LoadedSky:
                 f"{len(lost)} of {self.sky.n_satellites} satellites have no position then, such as "
                 f"{lost[0].name}: {lost[0].reason}"
             )
+        if until is not None and until > at:
+            lines += self._describe_decays(at, until, {each.site for each in lost})
         return lines
+
+    def _describe_decays(self, begin: Instant, end: Instant, known: set[int]) -> list[str]:
+        """Return a warning if satellites other than `known` lose their position in a period."""
+        steps = min(_DECAY_SAMPLES_MAX, 1 + (end - begin) // (5 * MINUTE))
+        first_seen: dict[int, tuple[Instant, PropagationFailure]] = {}
+        for step in range(1, steps + 1):
+            at = begin + (end - begin) * step // steps
+            for failure in self.sky.failures(np.array([at - 1], dtype=np.int64)):
+                if failure.site not in known:
+                    first_seen.setdefault(failure.site, (at, failure))
+        if not first_seen:
+            return []
+        at, failure = next(iter(first_seen.values()))
+        return [
+            f"{len(first_seen)} of {self.sky.n_satellites} satellites lose their position and "
+            f"their links during the period, such as {failure.name} by {format_time(at)}: "
+            f"{failure.reason}"
+        ]
 
 
 def sky_from_constellation(name_or_code: str, stations: Sequence[GroundStation] = ()) -> LoadedSky:

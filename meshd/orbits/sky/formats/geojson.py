@@ -31,8 +31,17 @@ SIMPLIFIED_SHARE_MAX = 0.01
 _JUMP_DEG_MAX = 90
 """Longest edge, in degrees of longitude, that is typical of a border that wraps around the map."""
 
-_LONGITUDE_LATITUDE = re.compile(r"(CRS:?84|\b(4326|4258|4269))$", re.IGNORECASE)
-"""Pattern of the names of reference systems that agree with WGS 84 to within metres."""
+_LONGITUDE_LATITUDE = re.compile(
+    r"(CRS:?84h?|\b(4326|4258|4269|4979|4937|9707|9518)|\b4326(\+|,crs:EPSG::)(5773|3855))$",
+    re.IGNORECASE,
+)
+"""Pattern of the names of reference systems that agree with WGS 84 to within metres.
+
+From EPSG:4979 on, they also have heights in metres, above the ellipsoid or the geoid.
+"""
+
+_SEPARATOR = re.compile(r"[ \t\r\n\x1e\ufeff]*")
+"""Pattern of what stands between the objects of a sequence. RFC 8142 puts U+001E before each."""
 
 _MEMBERS = {"FeatureCollection": "features", "GeometryCollection": "geometries"}
 """The key under which each kind of GeoJSON collection lists its members."""
@@ -44,7 +53,7 @@ def parse_geojson(
     """Return the union of all polygons in a GeoJSON document, in the text form of an outline.
 
     Args:
-        text: A geometry, a feature or a collection of either.
+        text: A geometry, a feature, a collection of either, or a sequence of those.
         source: The name of the document in error messages.
         radius_km: The region's radius, which limits how far a detailed border may be simplified.
         warn: Receives one warning about all ambiguous rings, and one about all skipped features.
@@ -55,7 +64,7 @@ def parse_geojson(
     """
     doubts: list[str] = []
     try:
-        polygons = list(_polygons_in(json.loads(text)))
+        polygons = [polygon for each in _objects_in(text) for polygon in _polygons_in(each)]
         rings = [ring for polygon in polygons for ring in _rings_of(polygon, doubts)]
         if not rings:
             reason = "its features have no geometry" if polygons else "it contains no polygon"
@@ -87,10 +96,10 @@ def parse_geojson_stations(text: str, warn: Callable[[str], None]) -> list[Point
     skipped = []
     where = ""
     try:
-        document = json.loads(text)
-        features = [document]
-        if _kind_of(document, "Point") == "FeatureCollection":
-            features = _list(document.get("features"), "features")
+        features = []
+        for each in _objects_in(text):
+            is_collection = _kind_of(each, "Point") == "FeatureCollection"
+            features += _list(each.get("features"), "features") if is_collection else [each]
         for number, feature in enumerate(features, 1):
             where = f"feature {number}: "
             points += (found := list(_stations_in(feature, unread)))
@@ -107,6 +116,22 @@ def parse_geojson_stations(text: str, warn: Callable[[str], None]) -> list[Point
         warn(f"skipped features without a geometry: {len(skipped):,}, first feature {skipped[0]}")
     warn_of_doubts(points, unread, warn)
     return points
+
+
+def _objects_in(text: str) -> Iterator[Any]:
+    """Yield the object of a document, or each one of a sequence, such as one feature a line."""
+    decoder = json.JSONDecoder()
+    position = _after_separator(text, 0)
+    while True:
+        item, position = decoder.raw_decode(text, position)
+        yield item
+        if (position := _after_separator(text, position)) == len(text):
+            return
+
+
+def _after_separator(text: str, position: int) -> int:
+    found = _SEPARATOR.match(text, position)
+    return found.end() if found else position
 
 
 def _stations_in(feature: Any, unread: UnreadColumns) -> Iterator[Point]:
