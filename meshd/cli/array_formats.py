@@ -16,8 +16,8 @@ import msgspec
 import numpy as np
 
 from meshd.base.escaping import csv_lines
-from meshd.cli.scratch_folder import scratch_folder
 from meshd.host.adapters.atomic_file import unwritable_error
+from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.jobfiles.content import Content
 from meshd.host.workers.child import arrays
 from meshd.host.workers.child.arrays import BLOCK_BYTES, COLUMNS, Array, ArrayReader

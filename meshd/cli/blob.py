@@ -32,10 +32,17 @@ from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client
 from meshd.client.download import BlobDownload, parts_of
 from meshd.client.upload import ASKED_FIRST_BYTES, upload, upload_unhashed
-from meshd.host.adapters.atomic_file import write_file
 from meshd.host.adapters.disk_space import blob_too_large
 from meshd.host.adapters.machine_memory import reuse_freed_memory
-from meshd.host.adapters.terminal import print_json, print_line, print_status, working
+from meshd.host.adapters.output_file import write_file
+from meshd.host.adapters.scratch_folder import removed_on_signal
+from meshd.host.adapters.terminal import (
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+    working,
+)
 from meshd.host.jobfiles.content import READ_BYTES, BlobSet, Content
 from protocols import cid as cids
 from protocols.bounds import FILE_BYTES_MAX
@@ -107,7 +114,7 @@ def content_of(path: Path, bytes_max: int = FILE_BYTES_MAX) -> Iterator[Content]
     if not is_stdin and path.is_file() and path.stat().st_size:
         yield Content.of(path)
         return
-    with tempfile.NamedTemporaryFile(prefix="meshd-") as spool:
+    with tempfile.NamedTemporaryFile(prefix="meshd-") as spool, removed_on_signal(Path(spool.name)):
         try:
             with sys.stdin.buffer if is_stdin else path.open("rb") as source:
                 while chunk := source.read(READ_BYTES):
@@ -156,7 +163,7 @@ def get(
     if output is None and source is None and screen:
         raise InputError("usage", "a blob is binary data; write it to a file with -o FILE")
     with TransferProgress(quiet=json) as progress:
-        download = BlobDownload(Client(home), source, progress.advance)
+        download = BlobDownload(Client(home), source, progress.advance, print_warning)
         try:
             if output is not None:
                 write_file(output, download.chunks(cid, partial(check_room, output)))

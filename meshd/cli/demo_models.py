@@ -6,10 +6,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshd.cli.infer import speed_lines
-from meshd.cli.scratch_folder import scratch_folder
 from meshd.cli.serve import package_model, stages_parent
 from meshd.demo.interrupt import run_interruptibly
 from meshd.demo.served_models import chat_demo, stream_demo
+from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import print_json, print_line
 from protocols.errors import InputError
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from meshd.base.intake.places import split_places
+from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     BookingFiles,
     Catalog,
@@ -22,7 +23,7 @@ from meshd.cli.output import (
     format_bytes,
     print_fields,
 )
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import print_bytes, print_json, print_warning, working
 from protocols.errors import InputError, MeshError
 from protocols.types import SECOND, Instant
@@ -100,6 +101,7 @@ def export(
     from meshd.host.offline import OfflineSource
 
     unused = _check_options(command.params)
+    output = "-" if not json and is_stdout(output) else output
     source = OfflineSource(constellation, catalog, plan, link, bookings)
     context = source.open(split_places(stations)).with_named_stations()
     begin, end = _period(format_, context, start, duration)

@@ -19,7 +19,7 @@ from meshd.cli.model import Name
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import FAILED, Home, Json, format_count
 from meshd.client.connection import Client, served_path
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters import output_file
 from meshd.host.adapters.terminal import (
     print_bytes,
     print_json,
@@ -152,9 +152,8 @@ def infer(
         return _chat(client, model, text or "", max_tokens, temperature, json)
     if prompt is not None or not (input_ or stream):
         raise InputError("usage", f"{model} takes arrays: give --input FILE, or --stream for stdin")
-    is_file = output is not None and not is_stdout(output, json=json, binary=True)
-    if is_file and Path(output or "").suffix.lower() not in (".npz", ".json", ".csv"):
-        raise InputError("usage", f"{output} must end in .npz, .json or .csv")
+    if output is not None and not is_stdout(output, json=json, binary=True):
+        _check_ending(Path(output))
     from meshd.cli.array_formats import SpooledOutputs  # imports NumPy
     from meshd.cli.frame_sources import frames_of
     from meshd.client import Mesh
@@ -249,6 +248,12 @@ def _show(
         raise typer.Exit(FAILED)
 
 
+def _check_ending(path: Path) -> None:
+    """Refuse a file whose name does not give its format. A pipe or device gets NPZ by default."""
+    if path.suffix.lower() not in (".npz", ".json", ".csv") and not output_file.is_stream(path):
+        raise InputError("usage", f"{path} must end in .npz, .json or .csv")
+
+
 def _numbered(answer: Answer) -> dict[str, Any]:
     """Return the outputs of a frame, with an array that gives the frame's number for each row.
 
@@ -279,7 +284,7 @@ def _finish(tally: _Tally, kept: SpooledOutputs, output: str | None, *, is_strea
             print_bytes(chunk)
     elif output is not None and kept:
         path = Path(output)
-        write_file(path, format_outputs(kept, path.suffix.lower()))
+        output_file.write_file(path, format_outputs(kept, path.suffix.lower()))
         if is_stream:
             print_status(f"{output} has the outputs of {format_count(len(kept), 'frame')}")
     elif output is not None and is_stream:

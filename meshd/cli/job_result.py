@@ -35,7 +35,7 @@ from meshd.client.download import is_arrays, save_outputs
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.published import list_files
 from meshd.core.files import LISTING_HEAD, parse_listing
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import (
     print_json,
     print_status,

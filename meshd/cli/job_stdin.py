@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from meshd.cli.scratch_folder import scratch_folder
+from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import print_status
 from meshd.host.jobfiles.content import READ_BYTES
 from protocols.bounds import FILE_BYTES_MAX

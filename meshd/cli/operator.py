@@ -28,7 +28,7 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client
 from meshd.host.adapters.address import parse_node_id, validate_address
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError

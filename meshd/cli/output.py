@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import os
 import re
 import shutil
 import sys
@@ -17,6 +18,7 @@ import typer
 from meshd.base.escaping import for_terminal
 from meshd.base.units import parse_number_or_seconds
 from meshd.host.adapters.disk_space import free_bytes
+from meshd.host.adapters.output_file import is_stream
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.errors import InputError, MeshError, NotFound
 
@@ -353,8 +355,8 @@ def check_room(path: Path, size: int) -> None:
         MeshError: "disk-full" if there is not enough free space.
     """
     path = path.expanduser()
-    is_device = path.exists() and not path.is_file()
-    if not is_device and (free := free_bytes(path.parent)) < size:
+    folder = Path(os.path.realpath(path)).parent
+    if not is_stream(path) and (free := free_bytes(folder)) < size:
         message = f"{path} needs {format_bytes(size)}, and its disk has {format_bytes(free)} free"
         raise MeshError("disk-full", message)
 

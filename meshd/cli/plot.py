@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from meshd.host.adapters.output_file import output_file
 from meshd.orbits.contacts.terrestrial import FIBRE_INDEX
 from meshd.orbits.sky import format_time
 from meshd.queries.answer import ground_rtt_ms
@@ -87,7 +88,8 @@ def draw_rtt(curves: Sequence[Curve], output: str) -> Path:
                 _draw(axes, *curves[0][1:])
             else:
                 _draw_several(axes, curves)
-            figure.savefig(path, dpi=160)
+            with output_file(path) as file:
+                figure.savefig(file, format=path.suffix[1:], dpi=160)
         except OSError as error:
             raise InputError("bad-plot", f"cannot write {path}: {error.strerror}") from None
         finally:

@@ -15,11 +15,11 @@ import typer
 from meshd.base.units import parse_mebibytes
 from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
 from meshd.cli.region import Heading, Speed
-from meshd.cli.scratch_folder import scratch_folder
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, served_path
 from meshd.client.upload import upload
 from meshd.host.adapters.region_files import read_outline
+from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import (
     ProgressLine,
     print_json,

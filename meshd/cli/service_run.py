@@ -210,7 +210,7 @@ def run(
         ):
             answer = request_service(client, name, spec, every_s, guardians, first)
     print_warnings(answer)
-    print_outcome(answer, _started(answer, turn.region), json)
+    print_outcome(answer, _started(answer, turn), json)
 
 
 @with_option_groups
@@ -285,9 +285,10 @@ def _upload(client: Client, name: str, keys: dict[str, Any]) -> dict[str, Any]:
         return upload_turn(client, built, keys, print_warning)
 
 
-def _started(answer: dict[str, Any], place: str | None) -> str:
+def _started(answer: dict[str, Any], turn: TurnOptions) -> str:
     name = answer["service"]
-    where = "anywhere" if place is None else f"over {place}"
+    where = "on the chosen nodes" if turn.node or turn.label else "anywhere"
+    where = where if turn.region is None else f"over {turn.region}"
     if not answer.get("address"):
         return f"{name} runs {where}; its state: meshd service show {name}"
     guardians = ", ".join(answer["guardians"])

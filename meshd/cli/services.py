@@ -30,7 +30,7 @@ from meshd.cli.output import (
 from meshd.client.connection import Client
 from meshd.client.mesh import Mesh
 from meshd.client.services import answer_chunks, request_answer, request_state, service_path
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import (
     print_bytes,
     print_json,

@@ -14,7 +14,7 @@ from meshd.base.escaping import csv_lines
 from meshd.base.names import fold
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, format_count
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import (
     ProgressLine,
     print_bytes,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
@@ -10,10 +11,13 @@ from typing import Any
 from meshd.client.connection import Client
 from meshd.client.text_arguments import checks_text
 from meshd.client.upload import Progress, prepare_blobs
-from meshd.host.adapters.atomic_file import unwritable_error, write_file
+from meshd.host.adapters.atomic_file import unwritable_error
+from meshd.host.adapters.output_file import write_file
 from protocols.cid import check, cid_of
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.manifest import MANIFEST_BYTES_MAX, FilePart, parts_in
+
+_log = logging.getLogger("meshd")
 
 
 @checks_text
@@ -45,7 +49,8 @@ class DownloadCalls:
         Args:
             cid: The content identifier, such as the "cid" of a record from `files`.
             out: The file to write, which appears only once it is complete and verified.
-            node: Name or id of a node from which the daemon first fetches the blob.
+            node: Name or id of a node from which the daemon first fetches the blob. While that node
+                is out of reach, the call waits and logs a warning with the cause.
 
         Raises:
             MeshError: "blob-missing", "hash-mismatch", "store-full" or "unwritable-file".
@@ -80,12 +85,18 @@ def is_arrays(client: Client, row: dict[str, Any]) -> bool:
 class BlobDownload:
     """A download of one blob, or of all parts of a large file in order, with progress reports.
 
-    If `source` names a node, the daemon fetches each blob from that node before it is read.
+    If `source` names a node, the daemon fetches each blob from that node before it is read. `warn`
+    is told whenever a fetch begins to wait for another reason.
     """
 
     def __init__(
-        self, client: Client, source: str | None, progress: Progress = lambda *_: None
+        self,
+        client: Client,
+        source: str | None,
+        progress: Progress = lambda *_: None,
+        warn: Callable[[str], None] = _log.warning,
     ) -> None:
+        self._warn = warn
         self._client = client
         self._source = source
         self._progress = progress
@@ -145,16 +156,21 @@ class BlobDownload:
         row: dict[str, Any] = {"event": "", "code": "", "come": 0}
         done = self._done
         resumed = self._resumed
+        obstacle = ""
         with closing(self._client.lines_of(f"/v1/blobs/{cid}/fetch", node=self._source)) as rows:
             for row in rows:
                 self._done = done + row["come"]
                 self._resumed = max(self._resumed, resumed + row["resumed"])
                 if row["event"] != "progress":
                     break
+                if row.get("obstacle", "") != obstacle:  # Releases up to 0.8.0 report none.
+                    obstacle = row["obstacle"]
+                    if obstacle:
+                        self._warn(f"{obstacle}; the fetch waits for it")
                 if row["bytes"] is not None:
                     self._progress(self._done, self._total or row["bytes"])
             if row["event"] != "stored":
-                raise _failure(cid, self._source, row["code"])
+                raise _failure(cid, self._source, row["code"], row.get("obstacle", ""))
             yield
 
 
@@ -165,7 +181,7 @@ def parts_of(client: Client, cid: str) -> list[FilePart]:
     return parts_in(head) if cid_of(head) == cid else []
 
 
-def _failure(cid: str, source: str, code: str) -> MeshError:
+def _failure(cid: str, source: str, code: str, obstacle: str) -> MeshError:
     """Return the error to report for a fetch that ended with `code` ("" if the daemon died)."""
     match code:
         case "blob-missing":
@@ -179,4 +195,6 @@ def _failure(cid: str, source: str, code: str) -> MeshError:
         case "":
             message = "the daemon stopped; start it, and the same command continues the fetch"
             return MeshError("daemon-gone", message)
-    return MeshError(code, f"{cid} was not fetched; the same command continues the fetch")
+    silence = f"{source} has sent nothing for too long" if code == "fetch-timeout" else ""
+    cause = f" ({obstacle or silence})" if obstacle or silence else ""
+    return MeshError(code, f"{cid} was not fetched{cause}; the same command continues the fetch")

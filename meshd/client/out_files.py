@@ -10,6 +10,8 @@ from meshd.base.names import some_names
 from meshd.client.connection import Client
 from meshd.host.adapters.atomic_file import unwritable_error
 from meshd.host.adapters.folder_archive import unpack
+from meshd.host.adapters.output_file import overwrite
+from meshd.host.adapters.scratch_folder import scratch_folder
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import MeshError
 
@@ -55,15 +57,19 @@ def unreported_error(rows: list[dict[str, Any]]) -> MeshError | None:
 def save_archive(client: Client, cid: str, target: Path) -> list[Path]:
     """Unpack an archive beside `target`, and move its files there once all of them are whole."""
     with (
-        tempfile.TemporaryDirectory(prefix=".meshd-", dir=target.parent) as unpacked,
+        scratch_folder(target.parent, ".meshd-") as unpacked,
         tempfile.TemporaryFile(dir=target.parent) as archive,
     ):
         archive.writelines(client.blob_chunks(cid))
         archive.seek(0)
-        entries = unpack(archive, Path(unpacked), BLOB_BYTES_MAX)
+        entries = unpack(archive, unpacked, BLOB_BYTES_MAX)
         for entry in entries:
             path = target / entry.path
             (path if entry.is_folder else path.parent).mkdir(parents=True, exist_ok=True)
-            if not entry.is_folder:
-                Path(unpacked, entry.path).replace(path)
+            if entry.is_folder:
+                continue
+            if path.is_file() and not path.is_symlink():
+                overwrite(unpacked / entry.path, path)
+            else:
+                (unpacked / entry.path).replace(path)
     return [target / entry.path for entry in entries if not entry.is_folder]

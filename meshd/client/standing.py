@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import re
-import tempfile
 from collections.abc import Callable, Generator, Iterable
 from fnmatch import fnmatchcase
 from itertools import chain, count
@@ -18,6 +17,7 @@ from meshd.client.connection import Client
 from meshd.client.out_files import save_archive
 from meshd.client.upload import upload
 from meshd.host.adapters.atomic_file import fsync_path, replacing_file, unwritable_error
+from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.published import FoundFiles, HeldFile
 from meshd.host.jobfiles.read import check_job
@@ -179,9 +179,9 @@ def _is_free(client: Client, row: dict[str, Any], folder: Path, stem: str) -> bo
     """
     if not (saved := _digests(folder, stem)):
         return True
-    with tempfile.TemporaryDirectory(prefix=".meshd-", dir=folder) as scratch:
-        _write(client, row, Path(scratch), stem)
-        return saved.items() <= _digests(Path(scratch), stem).items()
+    with scratch_folder(folder, ".meshd-") as scratch:
+        _write(client, row, scratch, stem)
+        return saved.items() <= _digests(scratch, stem).items()
 
 
 def _digests(folder: Path, stem: str) -> dict[Path, bytes]:

@@ -17,10 +17,10 @@ from typing import Any, ClassVar, NamedTuple
 
 from meshd.base.intake.functions import UserFunction
 from meshd.base.intake.places import name_of_place
-from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.booking_files import load_bookings
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.compiler import prepare_kernels
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.sky_files import check_memory, fits_memory, load_sky, load_stations
 from meshd.host.adapters.terminal import print_notice, print_warning, working
 from meshd.host.adapters.user_files import expand_station_files, read_user_text, with_user_functions
@@ -302,7 +302,7 @@ class OfflineContext:
             assert self.loaded is not None
             loaded = self.loaded.during(at, at + length)
             refused = loaded.refused
-            warnings = loaded.warnings(at)
+            warnings = loaded.warnings(at, at + length)
             age = ages(loaded.sky.during(at, at + 1).elements, at)
         for line in warnings:
             print_warning(line)
@@ -494,7 +494,7 @@ def offline_topology(
     span = begin, begin + links_span(period[1])
     policy = policy_with(sky, chosen)
     loaded = loaded.during(*span)
-    warnings = [*loaded.warnings(begin), *SettingUse(sky, policy).warnings(chosen)]
+    warnings = [*loaded.warnings(*span), *SettingUse(sky, policy).warnings(chosen)]
     for line in warnings:
         print_warning(line)
     measure = _measure_lattice if policy.isl == "lattice" else _measure_plan
@@ -552,7 +552,7 @@ def _measure_plan(asked: _Topology) -> tuple[Sequence[FittedShell], dict[str, An
     for line in measured["warnings"]:
         print_warning(line)
     if out is not None:
-        write_atomically(out, packed, 0o644)
+        write_file(out, [packed])
     return structure.shells, measured
 
 

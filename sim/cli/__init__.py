@@ -9,6 +9,7 @@ import typer
 
 from meshd.cli import MeshCommand, SectionedGroup, program_options
 from meshd.host.adapters.compiler import compile_kernels
+from meshd.host.adapters.standard_output import checked_stdout
 from meshd.host.adapters.terminal import print_status
 from protocols.errors import MeshError
 from sim.cli import (
@@ -34,7 +35,7 @@ from sim.cli import (
     validate,
     view,
 )
-from sim.cli.output import EXIT_INTERRUPTED, refuse
+from sim.cli.output import EXIT_INTERRUPTED, EXIT_USAGE, refuse
 
 app = typer.Typer(
     name="meshsim",
@@ -110,6 +111,7 @@ for section, kind, commands in (
 app.callback(cls=_Sections)(program_options)
 
 
+@checked_stdout(EXIT_USAGE)
 def main() -> None:
     """Run `meshsim` with the arguments of this process. Ctrl-C exits with status 130."""
     try:

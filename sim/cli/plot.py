@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from meshd.cli.out_option import is_stdout, printed_file
+from meshd.host.adapters.output_file import output_file
 from meshd.host.adapters.terminal import print_line, working
 from sim.cli.output import EXIT_USAGE, fail, print_warnings
 from sim.report.run_folder import REPORT_FILE, read_run
@@ -47,17 +49,16 @@ def plot(
 
     Example: meshsim plot runs/quickstart-heap-1 --figure latency --out latency.png
     """
-    try:
-        if is_stdout(out):
-            with printed_file(".svg" if figure else ".html") as path, working("drawing"):
-                _draw(folder, figure, path)
-        else:
+    named = None if out is None else Path(out)
+    suffix = ".svg" if figure else ".html"
+    with printed_file(suffix) if is_stdout(out) else nullcontext(named) as path:
+        try:
             with working("drawing"):
-                print_line(_draw(folder, figure, None if out is None else Path(out)))
-    except BrokenPipeError:
-        raise  # The reader has had enough, which needs no message.
-    except OSError as error:
-        fail(f"cannot write {error.filename}: {error.strerror}", EXIT_USAGE)
+                written = _draw(folder, figure, path)
+        except OSError as error:
+            fail(f"cannot write {path or error.filename or folder}: {error.strerror}", EXIT_USAGE)
+    if not is_stdout(out):
+        print_line(written)
 
 
 def _draw(folder: Path, figure: str, out: Path | None) -> Path:
@@ -85,5 +86,6 @@ def _draw(folder: Path, figure: str, out: Path | None) -> Path:
             return save_plot(plot_named(plots, figure), out)
         page = report_of(run)
     path = out or folder / REPORT_FILE
-    path.write_text(page, encoding="utf-8")
+    with output_file(path) as file:
+        file.write(page.encode())
     return path

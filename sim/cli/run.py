@@ -17,8 +17,8 @@ import typer
 
 from meshd.base.intake.functions import is_function_name, output_to_stderr
 from meshd.cli.output import Json, print_fields, print_table
-from meshd.cli.scratch_folder import scratch_folder
 from meshd.host.adapters.access_files import BUNDLED
+from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND

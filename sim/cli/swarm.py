@@ -14,7 +14,7 @@ import typer
 from meshd.base.names import some_names
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, print_fields
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import (
     ProgressLine,
     print_bytes,

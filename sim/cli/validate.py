@@ -12,8 +12,8 @@ from msgspec.structs import asdict
 from meshd.base.units import format_rate
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of, format_access, read_access
-from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.craft_files import read_craft_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import print_line, print_status, working
 from meshd.orbits.sky import format_time, parse_time
 from meshd.orbits.sky.places import point_of
@@ -270,7 +270,7 @@ def _check_target(path: Path, option: str, read: Callable[[str], object], kind: 
 def write_profile(path: Path, profile: AccessProfile, origin: Iterable[str]) -> None:
     """Write a profile below comments on its origin, and warn if it was fitted to a wrong path."""
     path = path.expanduser()
-    write_atomically(path, format_access(profile, origin).encode(), 0o666)
+    write_file(path, [format_access(profile, origin).encode()])
     print_status(f"access profile: {path}")
     warn_of_wrong_path(profile, str(path))
 

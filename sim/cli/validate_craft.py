@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from meshd.cli.output import print_fields, print_table
-from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.craft_files import format_craft, read_craft
+from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import print_line, print_status, print_warning, working
 from meshd.scheduler.power.spacecraft import Spacecraft, is_craft_file
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
@@ -68,7 +68,7 @@ def craft_findings(options: dict[str, Any]) -> Findings:
         f"{', '.join(keys)}.",
         f"The other values are those of {craft.name}, and were not measured.",
     )
-    write_atomically(path, format_craft(table, origin).encode(), 0o666)
+    write_file(path, [format_craft(table, origin).encode()])
     print_status(f"spacecraft: {path}")
     summary = {"craft": craft.name, "fitted": {key: getattr(table, key) for key in keys}}
     return Findings(summary) | thermal_fit.compare(runs, predictions)

@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from meshd.host.adapters.atomic_file import draft_of, replacing_file
+from meshd.host.adapters.scratch_folder import removed_on_signal
 from protocols.errors import InputError
 
 
@@ -62,12 +63,14 @@ def replacing(path: Path) -> Iterator[Path]:
     fresh = draft_of(drafts_folder(path) / path.name)
     old = draft_of(path, "old")
     try:
-        fresh.mkdir(parents=True)
-        yield fresh
+        with removed_on_signal(fresh):
+            fresh.mkdir(parents=True)
+            yield fresh
         if fresh.parent == path:
             _move_up(fresh)
             return
         if path.exists():
+            shutil.copymode(path, fresh)
             path.rename(old)
         fresh.rename(path)
     except OSError as error:

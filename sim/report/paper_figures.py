@@ -19,7 +19,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.output_file import is_stream, write_file
 from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.errors import InputError
 from sim.outcomes.durations import Durations
@@ -103,6 +103,8 @@ class PaperFigure:
     def save(self, *paths: str | Path) -> None:
         """Write the figure to each path, as PDF, SVG or PNG according to its suffix.
 
+        A pipe or device without a suffix gets SVG.
+
         Raises:
             MeshError: "bad-suffix" for any other suffix; "unwritable-file" if writing fails.
         """
@@ -113,14 +115,14 @@ class PaperFigure:
             figure = Figure(figsize=(self.width_in, self.height_in), layout="constrained")
             self.paint(figure.add_subplot())
             for path in map(Path, paths):
-                suffix = path.suffix.lower()
+                suffix = path.suffix.lower() or (".svg" if is_stream(path) else "")
                 out = io.BytesIO()
                 if suffix not in _NO_DATE:
                     message = f"{path}: the file name must end in one of {', '.join(_NO_DATE)}"
                     raise InputError("bad-suffix", message)
                 figure.savefig(out, format=suffix[1:], dpi=300, metadata=_NO_DATE[suffix])
                 data = _with_font(out.getvalue()) if suffix == ".svg" else out.getvalue()
-                write_atomically(path, data, 0o644)
+                write_file(path, [data])
 
 
 def _with_font(svg: bytes) -> bytes:

@@ -19,6 +19,7 @@ from matplotlib.colors import ListedColormap, to_rgb
 from matplotlib.figure import Figure
 from matplotlib.ticker import FixedLocator, LogFormatter, MaxNLocator
 
+from meshd.host.adapters.output_file import is_stream, output_file
 from meshd.orbits.sky.timescale import DAY
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
@@ -230,13 +231,15 @@ SUFFIXES = (".svg", ".png", ".pdf")
 def save_plot(plot: Plot, path: Path | None) -> Path:
     """Save a plot in the format given by the path's suffix, and return the path.
 
-    If `path` is None, the plot is saved as `NAME.svg` in the working directory.
+    If `path` is None, the plot is saved as `NAME.svg` in the working directory. A pipe or device
+    without a suffix gets SVG.
 
     Raises:
         InputError: "bad-suffix" unless the suffix is .svg, .png or .pdf.
     """
     path = path or Path(f"{plot.name}.svg")
-    if path.suffix not in SUFFIXES:
+    suffix = path.suffix or (".svg" if is_stream(path) else "")
+    if suffix not in SUFFIXES:
         raise InputError(
             "bad-suffix", f"{path}: the file name must end in one of {', '.join(SUFFIXES)}"
         )
@@ -246,7 +249,8 @@ def save_plot(plot: Plot, path: Path | None) -> Path:
         if plot.note:
             note = textwrap.fill(plot.note, int(17 * plot.size.width_in))
             figure.supxlabel(note, fontsize=7, color=MUTED)
-        figure.savefig(path, dpi=PIXELS_PER_INCH)
+        with output_file(path) as file:
+            figure.savefig(file, format=suffix[1:], dpi=PIXELS_PER_INCH)
     return path
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.scratch_folder import scratch_folder
+from meshd.host.adapters.scratch_folder import scratch_folder
 
 SERVE = """
 import signal, sys

@@ -20,7 +20,7 @@ from meshd.cli.blob import content_of
 from meshd.cli.output import print_chunks
 from meshd.client import Mesh
 from meshd.client.connection import Client
-from meshd.host.adapters.atomic_file import write_file
+from meshd.host.adapters.output_file import write_file
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.split_input import split_arrays, split_rows
 from meshd.host.workers.child import arrays

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing
 from itertools import chain
 from typing import Literal
@@ -28,6 +28,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.blob_owners import owners_of
 from meshd.daemon.holding import holding
+from meshd.daemon.obstacles import obstacle_to
 from meshd.host.adapters.disk_space import blob_too_large
 from protocols import cid as cids
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX
@@ -48,6 +49,9 @@ PROGRESS_S = 0.25
 
 RATE_S = 5.0
 """Length of the sliding window over which a fetch's transfer rate is averaged."""
+
+STALL_S = 2.0
+"""Time without data after which a fetch looks for the cause, and the interval between its looks."""
 
 HELD_S = 600.0
 """Maximum time for which a fetched blob is protected from eviction so that the client can read it.
@@ -202,6 +206,7 @@ class BlobsApi:
 
         kind = OwnerKind.DOWNLOAD
         rate = _Rate()
+        stall = _Stall(lambda: obstacle_to(self._context, source))
         with self._driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
             self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS, owner=kind))
             is_stored = await self._is_intact(cid)
@@ -210,10 +215,10 @@ class BlobsApi:
                 with trio.move_on_after(PROGRESS_S):
                     end = await subscription.next()
                 if isinstance(end, BlobFailed):
-                    yield self._progress(cid, rate, "failed", end.code)
+                    yield stall.explained(self._progress(cid, rate, "failed", end.code))
                     return
                 if not isinstance(end, BlobStored):
-                    yield self._progress(cid, rate, "progress")
+                    yield stall.explained(self._progress(cid, rate, "progress"))
                 is_stored = self._store.has(cid)  # The store has hashed whatever has arrived since.
             row = self._progress(cid, rate, "stored")
             began = trio.current_time()
@@ -257,6 +262,26 @@ async def _limited(chunks: AsyncIterator[bytes], size_max: int) -> AsyncGenerato
         if size > size_max:
             raise blob_too_large(size_max)
         yield chunk
+
+
+class _Stall:
+    """Notices when a fetch receives nothing, and adds the cause to its reports."""
+
+    def __init__(self, find_obstacle: Callable[[], str]) -> None:
+        self._find_obstacle = find_obstacle
+        self._received = -1
+        self._look_at = 0.0
+        self._obstacle = ""
+
+    def explained(self, report: FetchReport) -> FetchReport:
+        now = trio.current_time()
+        has_moved = report.event == "progress" and report.come != self._received
+        if has_moved or now >= self._look_at:
+            self._obstacle = "" if has_moved else self._find_obstacle()
+            self._received = report.come
+            self._look_at = now + STALL_S
+        report.obstacle = self._obstacle
+        return report
 
 
 class _Rate:

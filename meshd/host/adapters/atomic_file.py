@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from meshd.host.adapters.scratch_folder import removed_on_signal
 from protocols.errors import MeshError
+
+_DRAFT_STEM_BYTES_MAX = 100
+"""Maximum part of a name that its draft repeats. Some file systems allow only 143 bytes."""
 
 
 def draft_of(path: Path, kind: str = "part") -> Path:
@@ -16,7 +20,8 @@ def draft_of(path: Path, kind: str = "part") -> Path:
 
     The name is random because machines or containers that share a disk can share a process id.
     """
-    return path.with_name(f".{path.name}.{kind}-{os.urandom(6).hex()}")
+    stem = os.fsencode(path.name)[:_DRAFT_STEM_BYTES_MAX].decode(errors="ignore")
+    return path.with_name(f".{stem}.{kind}-{os.urandom(6).hex()}")
 
 
 @contextmanager
@@ -33,30 +38,15 @@ def replacing_file(path: Path, mode: int = 0o666, draft: Path | None = None) -> 
     """
     draft = draft or draft_of(path)
     try:
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as file:
-            yield file
-        draft.replace(path)
+        with removed_on_signal(draft):
+            descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+            with os.fdopen(descriptor, "wb") as file:
+                yield file
+            draft.replace(path)
     except BaseException:
         with suppress(OSError):
             draft.unlink()
         raise
-
-
-def write_file(path: Path, chunks: Iterable[bytes]) -> int:
-    """Write a file atomically and return the number of bytes written.
-
-    A device or pipe, such as /dev/stdout, is written to directly.
-
-    Raises:
-        MeshError: "unwritable-file" if the file cannot be written.
-    """
-    path = path.expanduser().resolve()
-    is_device = path.exists() and not path.is_file()  # A device must not be replaced by a file.
-    try:
-        with path.open("wb") if is_device else replacing_file(path) as file:
-            return sum(file.write(chunk) for chunk in chunks)
-    except OSError as error:
-        raise unwritable_error(path, error) from None
 
 
 def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:

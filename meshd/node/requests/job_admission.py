@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.base.distribution import RUNTIME_PACKAGES
+from meshd.base.names import some_names
 from meshd.core.trust.policy import TrustPolicy
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_following import with_predecessor
@@ -188,10 +189,20 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
 def candidate_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
     """Return the refusal of `check_candidates` as a warning, for work that may wait for a node."""
     try:
-        check_candidates(context, spec)
+        nodes = check_candidates(context, spec)
     except MeshError as refusal:
         return [f"it waits for a suitable node: {refusal.message}"]
-    return []
+    return absence_warnings(context, spec, nodes)
+
+
+def absence_warnings(context: RequestContext, spec: JobSpec, nodes: list[NodeId]) -> list[str]:
+    """Return a warning if all of the `nodes` that may run some work are gone."""
+    if context.node.roll_calls and not spec.placement.nodes:
+        return []  # A lattice has further nodes beyond the neighbourhood.
+    if not nodes or not all(map(context.node.router.directory.is_gone, nodes)):
+        return []
+    names = some_names(sorted(map(context.names.name_of, nodes)))
+    return [f"it waits for a node to return, because all that may run it are gone: {names}"]
 
 
 def _check_sink(context: RequestContext, spec: JobSpec) -> None:

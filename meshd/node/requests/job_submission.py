@@ -24,6 +24,7 @@ from meshd.node.requests.job_acceptance import (
     earlier_submission,
 )
 from meshd.node.requests.job_admission import (
+    absence_warnings,
     admit,
     check_blobs,
     check_candidates,
@@ -67,6 +68,7 @@ def submit_job(context: RequestContext, request: JobSubmission) -> Procedure[Job
         return _admitted(context, known.job, [], existing=True)
     nodes = check_candidates(context, spec)
     waits = start_warnings(context, spec, request.prediction)
+    waits += absence_warnings(context, spec, nodes)
     if needs_one_accelerator(spec):
         spec = replace(spec, accelerator=common_accelerator(context, spec, nodes))
     context.facts.check_store()

@@ -101,3 +101,5 @@ class FetchReport(msgspec.Struct):
     """Error code if `event` is `failed`; otherwise empty."""
     event: Literal["progress", "stored", "failed"]
     """`progress` during the download, then `stored` or `failed`."""
+    obstacle: str = ""
+    """Why no data is arriving from the source, as a sentence; empty if no cause is known."""

@@ -1,0 +1,38 @@
+"""Explains why a request is still waiting for another node."""
+
+from __future__ import annotations
+
+from meshd.daemon.context import DaemonContext
+from meshd.orbits.sky.timescale import format_time
+from meshd.routing.tolerances import TRANSFER
+from protocols.types import SECOND, NodeId
+
+
+def describe_no_route(context: DaemonContext, node: NodeId) -> str:
+    """Return the cause for which a node has no route, as a sentence that names the node."""
+    router = context.node.router
+    if router.directory.is_gone(node):
+        why = "that node has stopped or has been declared dead"
+    elif node not in router.directory.members:
+        why = "that node is not known here at present (see: meshd nodes)"
+    elif router.geometry.has_orbits:
+        why = (
+            "no planned contacts between running nodes lead there, and stations relay between "
+            "passes only if they have terrestrial links"
+        )
+    else:
+        why = "no links lead there (see: meshd nodes)"
+    return f"no route to {context.names.name_of(node)}: {why}"
+
+
+def obstacle_to(context: DaemonContext, node: NodeId) -> str:
+    """Return why a node cannot answer at present, or "" if nothing is known to stop it."""
+    router = context.node.router
+    now = context.clock.now()
+    route = None if router.directory.is_gone(node) else router.predict(context.me, node, now)
+    if route is None:
+        return describe_no_route(context, node)
+    if not TRANSFER.is_gap(route.arrive - now):
+        return ""
+    arrival = format_time(route.arrive // SECOND * SECOND)
+    return f"the route to {context.names.name_of(node)} waits for a contact at {arrival}"
