@@ -149,9 +149,10 @@ class RequestDispatcher(DeadlineReporter):
     def _resume(self, key: int, value: object, now: Instant) -> list[Effect]:
         """Run a request until it has to wait or is answered, and return its effects."""
         effects: list[Effect] = []
+        steps = self.open[key].steps
         while True:
             try:
-                step = self.open[key].steps.send(value)
+                step = steps.throw(value) if isinstance(value, MeshError) else steps.send(value)
             except StopIteration as end:
                 return [*effects, self._answer(key, end.value)]
             except MeshError as error:
@@ -163,9 +164,8 @@ class RequestDispatcher(DeadlineReporter):
                 message = "meshd failed while it handled the request; see the daemon's log"
                 return [*effects, self._answer(key, RequestRefusal("internal", message))]
             if step is BEFORE_CHANGE and self.open[key].is_abandoned:
-                self.open[key].steps.close()
-                return [*effects, self._answer(key, RequestRefusal.from_error(abandoned_error()))]
-            if not isinstance(step, WaitUntil | WaitForAcceptance):
+                value = abandoned_error()
+            elif not isinstance(step, WaitUntil | WaitForAcceptance):
                 value = self._perform(step, now)
                 self.performed += (PerformedEvent(self.open[key].request, step, value),)
                 if self.on_performed:

@@ -45,7 +45,7 @@ PAUSE = WaitUntil(lambda: False, 0)
 BEFORE_CHANGE = WaitUntil(lambda: True, 0)
 """The step between a procedure's waits and a change. It takes no time.
 
-If the caller has hung up during those waits, the request ends here with "client-gone".
+If the caller has hung up during those waits, its `yield` raises "client-gone".
 """
 
 Procedure: TypeAlias = Generator[Event | WaitUntil | WaitForAcceptance, Any, _Result]

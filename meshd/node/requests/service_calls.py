@@ -291,8 +291,13 @@ def _update(
     check_program_size(call.spec)
     key = ("update", request.id)
     yield BlobsHeld(OwnerKind.DOWNLOAD, key, tuple(spec.cids))
-    reply = yield from exchange.commit(call)
-    yield BlobsHeld(OwnerKind.DOWNLOAD, key, ())
+    release = BlobsHeld(OwnerKind.DOWNLOAD, key, ())
+    try:
+        reply = yield from exchange.commit(call)
+    except MeshError:  # A `finally` could not yield when the node closes this generator.
+        yield release
+        raise
+    yield release
     return _warned(replace(_report(context, exchange, reply), spec=present.spec), *warnings)
 
 
@@ -307,6 +312,7 @@ def _stop(
         return _report(context, exchange, reply)
     if not request.force:
         raise _no_quorum(exchange.search, _FORCE)
+    yield BEFORE_CHANGE
     return (yield from _discard(context, exchange.search))
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from meshd.core import BlobWanted, OwnerKind
 from meshd.core.service_calls import ServiceCalled
 from meshd.node.requests.context import RequestContext
-from meshd.node.requests.procedure import Procedure, WaitUntil
+from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitUntil
 from meshd.node.requests.service_search import (
     ROUND_S,
     SURVEY_S,
@@ -75,7 +75,11 @@ class ServiceExchange:
         return reply if reply and reply.code != "no-quorum" else None
 
     def commit(self, call: ServiceCall) -> Procedure[ServiceReply | None]:
-        """Send a call to each leader in turn. Return None if none has taken it in time."""
+        """Send a call to each leader in turn. Return None if none has taken it in time.
+
+        Raises:
+            InputError: "client-gone" if the client has hung up before any leader took the call.
+        """
         self._call = call
         timeout = self.timeout
         is_in_doubt = False
@@ -84,6 +88,8 @@ class ServiceExchange:
         while timeout.left_s and not self._final_reply():
             node, status = self.search.found()[0]
             if node and status.is_current and self._can_read(node, call):
+                if not is_in_doubt:
+                    yield BEFORE_CHANGE
                 yield from self._send((node,), min(ROUND_S, timeout.left_s))
                 reply = self._replies().get(node)
                 is_in_doubt |= reply is None

@@ -12,6 +12,7 @@ from meshd.core import (
     PayloadArrived,
     PayloadOffered,
     Persist,
+    RequestAbandoned,
     ServiceCalled,
     ShardFinished,
 )
@@ -529,3 +530,24 @@ def test_a_state_is_rescued_from_the_row_of_a_follower(world, monkeypatch):
     rescuer = outsiders(started)[0]
     assert request(world, rescuer, CallService("x", "state")).state == state
     assert world.host(rescuer).blobs.size(state)
+
+
+@pytest.mark.parametrize("verb", ["ask", "update", "stop", "forced stop"])
+def test_a_change_that_is_abandoned_while_it_waits_for_a_leader_is_not_begun(world, verb):
+    followers = [each.name for each in start(world, "a").status.guardians[1:]]
+    for name in followers:
+        world.kill(name)
+    world.run_for(10 * SECOND)
+    spec = program(world, "a", "new") if verb == "update" else b""
+    is_forced = verb == "forced stop"
+    change = CallService("x", verb.split()[-1], "1", wait_s=40, spec=spec, force=is_forced)
+    world.requests.ask(ClientRequest("a", change, "call"))
+    world.run_for(10 * SECOND)
+    (number,) = world.node("a").requests.open
+    world.inject(world.host("a"), RequestAbandoned(number))
+    for name in () if is_forced else followers:
+        world.restart(name)
+    world.run_for(40 * SECOND)
+    (group,) = world.node("a").guarded.view()
+    assert (group.committed.turn, group.definition.updates, group.is_stopped) == (1, 0, False)
+    assert not holders(world, cid_of(b"model ('new',)"))
