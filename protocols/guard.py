@@ -136,7 +136,7 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     copying: bool | None = None
     """True if the follower is a learner whose copy of the blobs is making progress, else None."""
     sleep_ns: Nanoseconds | None = None
-    """The offered time by which the follower has extended its election timeout, or None."""
+    """The offered time that the follower has added to its election timeout, or 0 if it woke."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="leading"):

@@ -4,7 +4,7 @@ A leader offers in a heartbeat to send no other for some time. The follower exte
 timeout by that time, and echoes the offer. Both then rely on the mesh's failure detector, and wake
 at the first sign of trouble. Every offer expires, because that detector misses black holes.
 
-Only timers are affected, and each extra message is a copy of an earlier one, so Raft stays safe.
+Only timers are affected, and Raft sees no extra message but a repeated heartbeat, so it stays safe.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class _Pause:
     until: Instant
     epochs: object
     reminder: RaftMessage
-    """The last heartbeat or reply without its mention of sleep, which wakes the other end."""
+    """The message that wakes the other end: the last heartbeat or reply, without any sleep."""
     is_agreed: bool
 
 
@@ -190,6 +190,12 @@ class GroupSleep:
     def on_message(self, source: NodeId, message: RaftMessage, now: Instant) -> RaftOutput:
         """Pass a message to the member, and begin or end the pause that it concerns."""
         raft = self.raft
+        if type(message) is AppendReply and message.sleep_ns == 0:
+            # A follower has woken. This is no proof that it still follows, because a frozen leader
+            # gets the reminder only after the election that it has announced.
+            if source in self.pauses:
+                self.rouse(now)
+            return RaftOutput()
         if type(message) is RequestVote:  # A voter that refuses may have to stand itself.
             self.rouse(now)
             if self.awaited_leader:
@@ -218,14 +224,15 @@ class GroupSleep:
         epochs = self._epochs(leader, now + sleep_ns, now)
         match output.messages:
             case [(_, AppendReply() as reply)] if epochs is not None:
-                self.pauses[leader] = _Pause(now + sleep_ns, epochs, reply, is_agreed=True)
+                reminder = replace(reply, sleep_ns=0)
+                self.pauses[leader] = _Pause(now + sleep_ns, epochs, reminder, is_agreed=True)
                 raft.election_at += sleep_ns
                 output.messages = [(leader, replace(reply, sleep_ns=sleep_ns))]
 
     def _on_reply(self, node: NodeId, reply: AppendReply, now: Instant) -> None:
         pause = self.pauses.get(node)
         if pause is not None and pause.is_agreed:
-            self.rouse(now)  # The follower has woken, and needs a heartbeat.
+            self.rouse(now)  # The follower has news, or another append has ended its pause.
         elif pause is not None and reply.sleep_ns and is_up_to_date(self.raft, node):
             pause.is_agreed = True
             progress = self.raft.followers[node]

@@ -35,6 +35,7 @@ from protocols.service import SERVICE_CALL_PORT, ServiceCall, ServiceReply
 from protocols.types import MINUTE, SECOND
 from sim.engine.modelled_shards import ModelledWorkers
 from sim.engine.requests import ClientRequest, RequestWatcher
+from sim.scenario.actions.faults import Pause, Resume
 from sim.world import World
 from tests.odd_peers.scene import begin_request
 from tests.orbits.contacts.skies import NOON
@@ -551,3 +552,19 @@ def test_a_change_that_is_abandoned_while_it_waits_for_a_leader_is_not_begun(wor
     (group,) = world.node("a").guarded.view()
     assert (group.committed.turn, group.definition.updates, group.is_stopped) == (1, 0, False)
     assert not holders(world, cid_of(b"model ('new',)"))
+
+
+@pytest.mark.parametrize("verb", ["show", "ask"])
+def test_a_leader_that_was_deposed_in_its_sleep_trusts_no_reply_from_before(world, verb):
+    """Its followers' requests for a heartbeat wait in its buffers for as long as it is frozen."""
+    follower = start(world, "a").status.guardians[1].name
+    world.run_for(40 * SECOND)
+    world.injector.table[Pause](Pause(nodes="a"))
+    latest = ask(world, follower, "1").turn
+    world.partition(["a"])
+    world.call_after(SECOND, world.injector.table[Resume], Resume(nodes="a"))
+    answer = request(world, "a", CallService("x", verb, "2", wait_s=15))
+    if verb == "ask":
+        assert answer.code == "no-quorum"
+    else:
+        assert answer.turn < latest and not answer.status.is_current
