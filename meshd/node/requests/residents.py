@@ -39,6 +39,9 @@ _CANARY_RANKS = {
 }
 """The states of the nodes that make good canaries. Those of rank 0 have a version to return to."""
 
+_TRIAL_STATES = ("fetching", "proving", "backoff")
+"""The states of a canary that has taken its order, and has neither proven nor rejected it."""
+
 _UNFIT = 3
 """The rank of a node that refuses the program or has stopped it, and so would prove nothing."""
 
@@ -67,9 +70,9 @@ def start(context: RequestContext, request: StartResident) -> Procedure[RequestR
     able = [node for node in nodes if node not in unable]
     request = replace(request, nodes=tuple(able))
     if rollout is not None:
-        warnings += _update_warnings(context, rollout)
-        if not request.canaries and (rollout.row.previous or rollout.is_new_version(spec)):
-            request = replace(request, canaries=(_default_canary(context, rollout, able),))
+        canaries = request.canaries or _default_canaries(context, rollout, spec, able)
+        request = replace(request, canaries=canaries)
+        warnings += _update_warnings(context, rollout, canaries)
     yield ResidentCommanded(request)
     return RequestResult(warnings=tuple(warnings))
 
@@ -196,11 +199,15 @@ def _check_room(context: RequestContext, name: str, nodes: list[NodeId]) -> None
             raise MeshError("resident-full", f"{message}; stop one with: meshd resident stop NAME")
 
 
-def _update_warnings(context: RequestContext, rollout: Rollout) -> list[str]:
+def _update_warnings(
+    context: RequestContext, rollout: Rollout, canaries: tuple[NodeId, ...]
+) -> list[str]:
     """Name the nodes on which an update may not do what its user expects."""
     adopted = [node for node in rollout.members if not rollout.nodes[node].chosen_at]
     stopped = [node for node in rollout.members if rollout.state_of(node) == "stopped-locally"]
+    unproven = [node for node in canaries if node in rollout.nodes and _is_unproven(rollout, node)]
     groups = {
+        "a bad update cannot be rolled back on a canary that has proven no version yet": unproven,
         "the update also goes to the nodes that have reported this program": adopted,
         "where it was stopped locally, an update starts it only after `meshd resident rm`": stopped,
     }
@@ -211,17 +218,36 @@ def _update_warnings(context: RequestContext, rollout: Rollout) -> list[str]:
     ]
 
 
-def _default_canary(context: RequestContext, rollout: Rollout, nodes: list[NodeId]) -> NodeId:
-    """Return the running node with the earliest contact, or else the next best of `nodes`."""
+def _is_unproven(rollout: Rollout, node: NodeId) -> bool:
+    """Return whether a node has reported that it runs a version, but never that one is proven."""
+    member = rollout.nodes[node]
+    return member.report is not None and member.report.state == "proving" and not member.proven
+
+
+def _default_canaries(
+    context: RequestContext, rollout: Rollout, spec: JobSpec, nodes: list[NodeId]
+) -> tuple[NodeId, ...]:
+    """Return the canaries of an update that names none.
+
+    The default is the running node with the earliest contact, or else the next best of `nodes`.
+    The canaries of an unfinished rollout come first. Otherwise each further update, even a repeated
+    one, would put an unproven version on one more node, until none was healthy.
+    """
     router = context.node.router
     now = context.clock.now()
+    is_unfinished = rollout.row.previous is not None
+    present = tuple(node for node in rollout.row.canaries if is_unfinished and node in nodes)
+    if not rollout.is_new_version(spec) and (present or not is_unfinished):
+        return present
+    trying = [node for node in present if rollout.state_of(node) in _TRIAL_STATES]
 
-    def rank(node: NodeId) -> tuple[bool, int, int, str]:
+    def rank(node: NodeId) -> tuple[bool, bool, int, int, str]:
         report = rollout.nodes[node].report if node in rollout.nodes else None
         path = router.predict(context.me, node, now)
         is_absent = path is None or context.node.membership.verdict(node) in ("left", "gone")
         state_rank = _CANARY_RANKS.get(report.state if report else "ordered", _UNFIT)
         arrival = path.arrive if path else NANOSECONDS_MAX
-        return is_absent or state_rank == _UNFIT, state_rank, arrival, context.names.name_of(node)
+        is_useless = is_absent or state_rank == _UNFIT
+        return is_useless, node not in trying, state_rank, arrival, context.names.name_of(node)
 
-    return min(nodes, key=rank)
+    return (min(nodes, key=rank),)

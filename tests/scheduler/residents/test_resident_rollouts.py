@@ -188,6 +188,26 @@ def test_the_origin_retries_a_failed_repair(monkeypatch: pytest.MonkeyPatch) -> 
     assert (wanted.cid, wanted.source) == (cid_of(b"first"), world.host("b").id)
 
 
+@pytest.mark.parametrize(("text", "version"), [("second", 2), ("third", 3)])
+def test_a_further_update_stays_on_the_canary_that_has_proven_nothing(text, version) -> None:
+    fleet = running()
+    fleet.update("second", "hang")
+    fleet.update(text, "hang")
+    assert fleet.states() == f"b proving {version}, c held 1"
+
+
+def test_an_unreachable_node_is_no_default_canary_and_blocks_no_other_node() -> None:
+    fleet = running()
+    fleet.world.kill("b")
+    fleet.wait(60)
+    fleet.update("second")
+    fleet.wait(12)
+    assert fleet.states() == "b ordered 1, c running 2"
+    fleet.world.restart("b")
+    fleet.wait(60)
+    assert fleet.states() == "b running 2, c running 2"
+
+
 def test_another_canary_replaces_a_silent_one() -> None:
     fleet = running()
     fleet.world.kill("b")
