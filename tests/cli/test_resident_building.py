@@ -84,6 +84,27 @@ def test_a_forgotten_module_gets_a_warning(tmp_path):
     assert warnings == ["fire.py imports bands.py, which is not sent along: add it to 'files'"]
 
 
+def test_relative_and_indirect_imports_are_checked_too(tmp_path):
+    sources = {
+        "fire.py": f"import unsent.red\nfrom bands import red\n{WATCH}",
+        "bands/red.py": "import fire\nfrom . import blue\nfrom .green import GAIN",
+        "bands/green.py": "GAIN = (",
+        "bands/blue.py": "",
+        "unsent/__init__.py": "",
+        "unsent/red.py": "",
+    }
+    for path, source in sources.items():
+        (tmp_path / path).parent.mkdir(exist_ok=True)
+        (tmp_path / path).write_text(source)
+    warnings = []
+    built(tmp_path, warn=warnings.append, files=list(sources)[:3])
+    assert [warning.partition(":")[0] for warning in warnings] == [
+        "bands/red.py imports bands/blue.py, which is not sent along",
+        "bands/red.py imports bands/green.py, which is not valid Python",
+        "fire.py imports unsent, which is not sent along",
+    ]
+
+
 @pytest.mark.parametrize("count", [3, 2 * FILES_MAX])
 def test_all_files_arrive_and_a_change_makes_one_small_blob(tmp_path, count):
     source = tmp_path / "source"

@@ -7,6 +7,7 @@ import symtable
 import sys
 from collections.abc import Collection, Iterator
 from importlib.util import decode_source, find_spec
+from itertools import accumulate
 from pathlib import Path
 
 from meshd.base.names import did_you_mean
@@ -30,8 +31,8 @@ def check_entry_point(
     """
     module, _, function = text.partition(":")
     if path := next((each for each in _paths_of(module) if each in files), None):
-        tree = _check_source(folder, path, function)
-        return list(_unsent_imports(tree, path, folder, files))
+        _check_source(folder, path, function)
+        return list(dict.fromkeys(_import_warnings(module, folder, files)))
     meant = module.removesuffix(".py").removeprefix("./").replace("/", ".")
     if not function.isidentifier() or not all(map(str.isidentifier, meant.split("."))):
         advice = "write it like fire:watch, or give a command as a list of arguments"
@@ -66,7 +67,7 @@ def _unsent_path(module: str, folder: Path, files: Collection[str]) -> str | Non
     return None
 
 
-def _check_source(folder: Path, path: str, function: str) -> ast.Module:
+def _check_source(folder: Path, path: str, function: str) -> None:
     """Parse a module, and raise "bad-job" unless it may have a function that takes a client."""
     try:
         source = decode_source(bytes(Content.of(folder / path)))
@@ -84,7 +85,6 @@ def _check_source(folder: Path, path: str, function: str) -> ast.Module:
     if found and not found.decorator_list and not _takes_one_argument(found.args):
         message = f"{path}, line {found.lineno}: the function gets one argument, its client"
         raise InputError("bad-job", f"{message}; define it as {function}(client)")
-    return tree
 
 
 def _takes_one_argument(parameters: ast.arguments) -> bool:
@@ -93,16 +93,40 @@ def _takes_one_argument(parameters: ast.arguments) -> bool:
     return bool(positional or parameters.vararg) and not needs_more
 
 
-def _unsent_imports(
-    tree: ast.Module, path: str, folder: Path, files: Collection[str]
-) -> Iterator[str]:
-    modules: set[str] = set()
+def _import_warnings(module: str, folder: Path, files: Collection[str]) -> Iterator[str]:
+    """Follow the imports from a module through the sent files, and name those that would fail."""
+    pending = [(f"the module {module}", name) for name in _with_packages(module)]
+    seen: set[str] = set()
+    while pending:
+        importer, name = pending.pop()
+        if name in seen or name.partition(".")[0] == "meshd":
+            continue
+        seen.add(name)
+        if path := next((each for each in _paths_of(name) if each in files), None):
+            try:
+                tree = ast.parse(decode_source(bytes(Content.of(folder / path))), path)
+            except (SyntaxError, ValueError, RecursionError) as error:
+                yield f"{importer} imports {path}, which is not valid Python: {error}"
+            else:
+                pending += [(path, each) for each in sorted(_imports(tree, path), reverse=True)]
+        elif unsent := _unsent_path(name, folder, files):
+            seen.update(each for _, each in pending if each.startswith(f"{name}."))
+            yield f"{importer} imports {unsent}, which is not sent along: add it to 'files'"
+
+
+def _imports(tree: ast.Module, path: str) -> set[str]:
+    """Return the absolute names of all that a file imports, some of which may not be modules."""
+    names: list[str] = []
     for node in ast.walk(tree):
         match node:
             case ast.Import(names=aliases):
-                modules.update(alias.name for alias in aliases)
-            case ast.ImportFrom(module=str(module), level=0):
-                modules.add(module)
-    for name in sorted(modules):
-        if name.partition(".")[0] != "meshd" and (unsent := _unsent_path(name, folder, files)):
-            yield f"{path} imports {unsent}, which is not sent along: add it to 'files'"
+                names += (alias.name for alias in aliases)
+            case ast.ImportFrom(module=module, names=aliases, level=level):
+                package = path.split("/")[:-level] if level else []
+                names += (".".join(filter(None, (*package, module, each.name))) for each in aliases)
+    return {each for name in names for each in _with_packages(name)}
+
+
+def _with_packages(name: str) -> Iterator[str]:
+    """Yield the packages that Python imports before a module, and then that module."""
+    return accumulate(name.split("."), "{}.{}".format)
