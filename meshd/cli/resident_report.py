@@ -15,23 +15,31 @@ from protocols.types import SECOND
 
 _EXPLANATIONS = {
     "ordered": "version {version} is not confirmed yet, which takes a contact",
-    "backoff": "the program has failed and will be restarted; see: meshd resident logs {name}",
+    "backoff": "the program is down and will be restarted; see: meshd resident logs {name}",
     "rolled-back": "version {version} kept failing, so the last proven version runs; see: meshd "
     "resident logs {name}",
     "stopping": "the stop is not confirmed yet, so the program may still run",
     "stopped-locally": "stopped on the node itself; `meshd resident rm {name} --here` there "
     "deletes its folder, and lets the next update start it",
-    "removing": "the removal is not confirmed yet, which takes a contact",
+    "removing": "the removal is not confirmed yet, which takes a contact; to unlist a node that "
+    "will never return, repeat: meshd resident rm {name}",
     "missing": "the node has lost the program; send it with: meshd resident update {name}",
-    "kind-not-allowed": "refused, because the daemon there runs without --allow-command",
+    "kind-not-allowed": "refused, because the daemon there runs without --allow-command, is older "
+    "than 0.9.0, or has a platform that the image lacks",
+    "remote-not-allowed": "refused, because the daemon there takes no work from other nodes; see "
+    "its --accept-jobs",
     "foreign-operator": "refused, because the node belongs to another operator",
     "resident-exists": "refused, because another program there has this name",
-    "resident-full": "refused, because the node has its maximum number of programs; remove one",
+    "resident-full": "refused, because the node has its maximum number of programs; stop one",
+    "blob-missing": "the program's files are lost; send them with: meshd resident update {name}",
     "store-full": "no room for the program's files; see `meshd disk` there",
     "holder-gone": "has left or has been declared dead, so the report may be out of date",
     "certificate-revoked": "the certificate was revoked, so no order or report gets through",
 }
 """The explanation of each state or code of a node that calls for patience or action."""
+
+_FAILING = ("backoff", "rolled-back")
+"""The states of the nodes whose errors are the most urgent."""
 
 
 def print_rollout(summary: dict[str, Any], json: bool) -> None:
@@ -63,8 +71,9 @@ def print_listing(rows: list[dict[str, Any]]) -> None:
     }
     print_records(rows, columns, "no resident programs; start one with: meshd resident run")
     for row in rows:
-        failing = [node for node in row["nodes"] if node["state"] in ("backoff", "rolled-back")]
-        for node in failing[:1]:
+        if failed := [node for node in row["nodes"] if node["error"]]:
+            # A program in a crash loop is "proving" or "running" between its failures.
+            node = max(failed, key=lambda each: (each["state"] in _FAILING, each["restarts"]))
             print_line(f"{row['name']} on {node['node_name']}: last error: {node['error']}")
         if row["missing"]:
             print_line(f"{row['name']} on {_missing_note(row['missing'])}")

@@ -21,6 +21,10 @@ async def watch(client):
 
 async def fail(client):
     raise ValueError("no such band")
+
+async def leak(client):
+    await trio.sleep(8)
+    raise MemoryError
 """
 
 STAR = {
@@ -101,6 +105,21 @@ def test_every_report_explains_a_rejected_update(options, capsys) -> None:
     assert "s-1: will not get version 2" in text
     errors = [line for line in text.splitlines() if "s-2: last error" in line]
     assert ["no such band" in line for line in errors] == [True] * 3
+
+
+def test_a_failing_first_version_shows_its_error_and_has_no_rollback(options, capsys) -> None:
+    with Simulation(STAR, allow_commands=True) as mesh:
+        mesh.run_for("20s")
+        ground = mesh.client("ground")
+        ground.start_resident("fire", "fire:leak", on="s-1", **options)
+        mesh.run_for("13s")
+        print_listing(ground.residents())
+        (warning,) = ground.update_resident("fire", "fire:watch", **options)["warnings"]
+        mesh.run_for("15s")
+        assert not ground.update_resident("fire", "fire:leak", **options)["warnings"]
+    assert warning.endswith("has proven no version yet: s-1")
+    text = capsys.readouterr().out
+    assert "1 proving" in text and "s-1: last error: version 1 failed: MemoryError" in text
 
 
 def test_a_later_node_is_named_until_an_update_includes_it(options, capsys) -> None:
