@@ -20,6 +20,7 @@ _TITLES = {
     "job-results": "results of job",
     "kept": "kept blobs",
     "programs-and-inputs": "programs and inputs",
+    "resident-folder": "folder of resident program",
     "transfers": "partial transfers",
     "environments": "environments and images",
     "compiled": "compiled modules",

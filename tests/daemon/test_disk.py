@@ -13,6 +13,7 @@ from meshd.client.connection import Client
 from meshd.core import BlobsHeld, OwnerKind
 from meshd.daemon.api.schema.blobs import BlobOwner
 from meshd.daemon.handlers.disk import DiskApi
+from meshd.host.adapters.home_folder import resident_folder
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from tests.daemon.conftest import DaemonGroup, until
@@ -55,6 +56,17 @@ async def test_the_advice_names_no_missing_log_and_no_job_for_an_upload(group: D
     assert await advice_for("logs") == {"", "delete daemon.log.1"}
     await run_sync(Client(a.home).put_blob, os.urandom(20_480))
     assert await advice_for("programs-and-inputs") == {"freed within 10 minutes"}
+
+
+async def test_the_folder_of_a_resident_program_is_named(group: DaemonGroup) -> None:
+    a = await group.up("a")
+    folder = resident_folder(a.home, "tide-gauge-0123456789abcdef")
+    folder.mkdir(parents=True)
+    (folder / "readings.db").write_bytes(os.urandom(20_480))
+    usage = await DiskApi(a.context).usage()
+    (part,) = (part for part in usage.parts if part.kind == "resident-folder")
+    assert (part.name, part.count) == ("tide-gauge", 1)
+    assert part.advice.endswith("meshd resident rm tide-gauge --here")
 
 
 async def test_a_damaged_file_is_reported_once_and_repaired_by_publishing_it_again(

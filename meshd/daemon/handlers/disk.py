@@ -18,6 +18,7 @@ from meshd.daemon.handlers.blob_owners import kinds_of, owner_name
 from meshd.daemon.handlers.stopped_services import stopped_states
 from meshd.host.adapters.blob_store import BLOBS_FOLDER, PARTIAL_FOLDER
 from meshd.host.adapters.disk_space import free_bytes
+from meshd.host.adapters.home_folder import RESIDENT_DATA
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.lost_store import STORE
 from meshd.host.workers.environments import ENVIRONMENTS_FOLDER
@@ -32,6 +33,7 @@ _ADVICE: dict[PartKind, str] = {
     "uncollected-results": "freed when the origin collects them",
     "kept": "meshd blob keep --drop CID",
     "programs-and-inputs": "freed when the work that needs them ends",
+    "resident-folder": "meshd resident stop {0} --here; meshd resident rm {0} --here",
     "cache": "evicted when space is needed",
     "transfers": "freed when they end, or evicted",
     "database": "",
@@ -163,6 +165,8 @@ def _purpose_of(names: tuple[str, ...], blobs: str, owners: Mapping[str, _Purpos
         return _Purpose("transfers")
     if top == blobs and len(names) == 2:
         return owners.get(names[1], _Purpose("database" if ".sqlite" in names[1] else "other"))
+    if top == RESIDENT_DATA and len(names) > 1:
+        return _Purpose("resident-folder", names[1].rpartition("-")[0])
     if top == f"{LOG}.1":
         return _Purpose("logs", advice=f"delete {top}")
     prefixes: dict[str, PartKind] = {

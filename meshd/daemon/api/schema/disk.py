@@ -13,6 +13,7 @@ PartKind: TypeAlias = Literal[
     "job-results",
     "kept",
     "programs-and-inputs",
+    "resident-folder",
     "cache",
     "transfers",
     "database",
@@ -30,7 +31,9 @@ class DiskPart(msgspec.Struct):
     kind: PartKind
     """The purpose. A blob that has several counts once, for the first in this list."""
     name: str
-    """The job or standing job to which the results belong; empty for the other kinds."""
+    """The job or standing job to which the results belong, or the resident program to which the
+    folder belongs; empty for the other kinds.
+    """
     count: int
     """Number of files."""
     bytes: int
