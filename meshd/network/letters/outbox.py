@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from random import Random
@@ -275,16 +275,23 @@ class LetterOutbox:
 
     def on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward the lost and the sleeping letters whose routes have improved."""
+        queued_bytes = Counter[NodeId]()
         for letter, sending in self._sending.items():
-            if sending.lost and not self._waits_for_contact(sending.posted.destination, now):
+            node = sending.posted.destination
+            queued_bytes[node] += len(sending.posted.letter.body) + LETTER_OVERHEAD_BYTES
+            if sending.lost and not self._waits_for_contact(node, now):
                 wake_at = min(sending.wake_at, now + self._pace.stretch(ROUTE_BACK_NS))
                 self._sending[letter] = replace(sending, wake_at=wake_at, lost=False)
             elif now < sending.sleeps_until:
-                self._shorten_sleep(sending, now)
+                self._shorten_sleep(sending, queued_bytes[node], now)
         return []
 
-    def _shorten_sleep(self, sending: LetterInTransit, now: Instant) -> None:
-        """Wake a sleeping letter if it has a route now, or in time for an earlier contact."""
+    def _shorten_sleep(self, sending: LetterInTransit, queued_bytes: int, now: Instant) -> None:
+        """Wake a sleeping letter if it has a route now, or in time for an earlier contact.
+
+        Args:
+            queued_bytes: The size of this letter and of the earlier ones to the same node.
+        """
         trip_ns = self._trip_ns(sending.posted.destination, now)
         if trip_ns is None or now + trip_ns - CONTACT_LEAD_NS >= sending.sleeps_until:
             return
@@ -292,7 +299,11 @@ class LetterOutbox:
         wake_at = min(sending.wake_at, sooner.wake_at)
         if not TRANSFER.is_gap(trip_ns):
             # A copy in this node's custody leaves at once, and its receipt spares another copy.
-            wake_at = min(wake_at, now + 2 * trip_ns + self._pace.stretch(ROUTE_BACK_NS))
+            # Only the rates of thin routes are known, so any other counts as barely not thin.
+            rate_bps = min(THIN_BPS, self._rates.slowest_bps(sending.posted.destination, now))
+            busy_ns = 2 * transmission_ns(queued_bytes, rate_bps)
+            wait_ns = max(busy_ns, self._pace.stretch(ROUTE_BACK_NS))
+            wake_at = min(wake_at, now + 2 * trip_ns + wait_ns)
         self._sending[sending.posted.letter.id] = replace(sooner, wake_at=wake_at)
 
     def _with_next_review(

@@ -117,6 +117,17 @@ def test_a_letter_is_sent_again_when_another_route_opens_before_the_contact() ->
     assert (at, len(repeated)) == (T0 + 70 * SECOND + outbox_module.ROUTE_BACK_NS, 1)
 
 
+def test_a_backlog_is_not_repeated_while_it_may_still_cross_a_route_that_opens_early() -> None:
+    a, router = waiting_letter(600)
+    a.post("picture", body=bytes(125_000))
+    a.post("note")
+    router.wait_ns = 0
+    a.machine.handle(RoutesChanged(), T0 + 70 * SECOND)
+    wakes = (a.wake() for _ in range(3))
+    repeated_s = {letter_of(sent[0]).id: (at - T0) // SECOND for at, sent in wakes}
+    assert repeated_s == {"x": 70, "picture": 72, "note": 72}
+
+
 def waiting_letter(wait_s: int) -> tuple[LetterNode, ContactRouter]:
     a = LetterNode(A)
     router = ContactRouter(A)
