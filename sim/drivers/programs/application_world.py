@@ -6,6 +6,7 @@ stops it with each host. Its surroundings are in `host_context`, `host_driver` a
 
 from __future__ import annotations
 
+import gc
 import shutil
 import tempfile
 from collections import Counter
@@ -15,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+import psutil
 import trio
 
 from meshd.apps.serving.routes import ModelsApi
@@ -96,11 +98,15 @@ class WorldApplications:
         self.replacements = ReplacementsInUse()
         self._attended: set[str] = set()
         """The names of the hosts that have a client."""
+        self._earlier_files: set[Path] = set()
+        """The files that the process had open before the first client."""
         self.real_shards = RealShards(self._check_interrupt)
         self.contexts = HostContexts(world, plan_source, self.real_shards.sandbox)
 
     def attend(self, host: Host) -> None:
         """Give a host the daemon's API, now and after each restart."""
+        if not self._attended:
+            self._earlier_files = _open_files()
         self._attended.add(host.name)
         if host.node is not None:
             self.at(host).start_api()
@@ -192,6 +198,17 @@ class WorldApplications:
                 if self.spawned.runs_on(host.name):
                     self.spawned.on_killed(host.name)
                     self.loop.run_until_idle()
+            if self._may_hold_descriptors(host):
+                # A crash releases locks and ports. Here reference cycles hold them, such as that of
+                # a connection to SQLite, whose late rollback would delete its successor's journal.
+                gc.collect()
+
+    def _may_hold_descriptors(self, host: Host) -> bool:
+        """Return whether a host's ended programs may have left a file or a bound socket open."""
+        return bool(self.loop.real_waits.addresses) or any(
+            path.is_relative_to(self.home_of(host)) or not path.is_relative_to(self.folder)
+            for path in _open_files() - self._earlier_files
+        )
 
     def _note_ends(self, name: str, applications: HostApplications) -> None:
         serving = applications.serving if applications.is_serving else None
@@ -229,6 +246,10 @@ def discarding_writes(folder: Path) -> Iterator[None]:
     shutil.rmtree(folder, ignore_errors=True)
     if before.exists():
         before.rename(folder)
+
+
+def _open_files() -> set[Path]:
+    return {Path(file.path) for file in psutil.Process().open_files()}
 
 
 def _copy_folder(source: Path, destination: Path) -> None:

@@ -1,9 +1,12 @@
 """Programs for asyncio, for trio and without either behave alike, through crashes too."""
 
 import asyncio
+import gc
 import signal
+import sqlite3
 import time
-from contextlib import suppress
+import warnings
+from contextlib import closing, suppress
 from functools import partial
 
 import anyio
@@ -141,6 +144,49 @@ def test_a_folder_follows_the_disk_and_a_crashed_program_does_nothing_more(progr
         assert [each.body for each in mesh.client("a").receive(wait_s=1)] == [b"x", b"xx"]
         assert files_after("rollback") == files_after("restore-backup") == {("starts", "xx")}
         assert files_after("wipe") == {("starts", "x")}
+
+
+def result_after_crash(program):
+    """Crash a program once, and collect no garbage that the simulation does not ask for."""
+    gc.disable()
+    try:
+        with Simulation(PAIR) as mesh:
+            handle = mesh.spawn("a", program)
+            mesh.kill("a", at=5, lasting="5s")
+            return handle.wait()["a"]
+    finally:
+        gc.enable()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_in_folder", [True, False])
+def test_a_crash_ends_a_transaction_whose_connection_is_never_closed(is_in_folder, tmp_path):
+    async def program(client):
+        database = sqlite3.connect((client.folder if is_in_folder else tmp_path) / "db", timeout=0)
+        database.execute("create table if not exists rows (n)")
+        database.execute("insert into rows values (1)")
+        await asyncio.sleep(10)
+        gc.collect()  # A connection of the crashed program would now delete this one's journal.
+        database.commit()
+        with closing(database):
+            return database.execute("select * from rows").fetchall()
+
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
+        assert result_after_crash(program) == [(1,)]
+
+
+@pytest.mark.long
+def test_a_crash_frees_the_port_of_a_server_that_is_never_closed():
+    async def program(client):
+        server = await asyncio.start_server(print, "127.0.0.1", ports[-1])
+        ports.append(server.sockets[0].getsockname()[1])
+        await asyncio.sleep(10)
+        server.close()
+
+    ports = [0]
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):
+        result_after_crash(program)
+    assert ports[1] == ports[2]
 
 
 @pytest.mark.long
