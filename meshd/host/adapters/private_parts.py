@@ -27,6 +27,11 @@ def has_unseen_error(task: Any) -> bool:
     return bool(task._log_traceback)
 
 
+def awaits_future(task: Any) -> bool:
+    """Return whether an asyncio task is blocked, as opposed to ready for its next step."""
+    return task._fut_waiter is not None
+
+
 def exit_callback_of(transport: Any) -> Callable[[int], None]:
     """Return the function that tells an asyncio transport of its subprocess's exit code."""
     callback: Callable[[int], None] = transport._process_exited

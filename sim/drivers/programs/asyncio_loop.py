@@ -24,6 +24,7 @@ import sniffio
 import trio
 
 from meshd.host.adapters.private_parts import (
+    awaits_future,
     exit_callback_of,
     has_unseen_error,
     is_subprocess_awaited,
@@ -114,8 +115,9 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
         return any(map(is_subprocess_awaited, self._processes))
 
     def frames(self) -> Iterator[FrameType]:
-        """Yield the frames of the waiting tasks, beginning with those that await a subprocess."""
-        stacks = [list(awaiting_frames(task.get_coro())) for task in tuple(self._pending)]
+        """Yield the tasks' frames: first those that await a subprocess, then those that can run."""
+        tasks = sorted(tuple(self._pending), key=awaits_future)
+        stacks = [list(awaiting_frames(task.get_coro())) for task in tasks]
         stacks.sort(key=lambda stack: not any(map(_is_in_transport, stack)))
         for stack in stacks:
             yield from stack

@@ -72,6 +72,8 @@ class RealWaits:
         """The ports and paths of the programs' own sockets."""
         self.active_thread: threading.Thread | None = None
         """The thread that has the turn."""
+        self.last_step: Callable[[], str] | None = None
+        """Returns the line of the task that has run last, if one has since the previous report."""
         self._holding: list[RealWait] = []
         self._timer: IdleTimer | None = None
         self._standing_at: Instant | None = None
@@ -114,11 +116,15 @@ class RealWaits:
                 "waits for time to pass, press Ctrl-C and let it sleep instead.",
                 line,
             )
+        self.last_step = None
 
     def _busy_line(self) -> str:
         thread = self.active_thread
         running = user_line(frames_of(thread)) if thread else ""
-        return running or next((wait.line() for wait in self._holding), "")
+        waiting = running or next((wait.line() for wait in self._holding), "")
+        # A task that only yields is seldom seen running, since trio frees the GIL between steps.
+        last_step = self.last_step
+        return waiting or (last_step() if last_step else "")
 
 
 def _cpu_time_of_others() -> float:

@@ -33,7 +33,7 @@ from sim.drivers.programs.guest_loop import GuestLoop
 from sim.drivers.programs.process_state import ProcessState
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram, ProgramRun, Wakeup
 from sim.drivers.programs.real_waits import RealWait
-from sim.drivers.programs.user_lines import frames_of, user_line
+from sim.drivers.programs.user_lines import awaiting_frames, frames_of, user_line
 from sim.drivers.programs.worker_threads import WorkerThread, current_worker
 from sim.engine.host import Host
 from sim.scenario.errors import UnsupportedWait
@@ -47,6 +47,12 @@ WORKER_THREADS_MAX = 40
 
 CLOCK_READS_MAX = 1_000_000
 """Number of readings of one instant from which a long standstill counts as polling the clock."""
+
+LOOP_CONDITIONS_MAX = 20
+"""Number of readings in `while` conditions that count as polling, once a standstill is long.
+
+A single one may only follow a long computation.
+"""
 
 OUTSIDE_SOCKET = (
     "a simulated program cannot await a socket that leads outside: make a blocking call, which "
@@ -104,6 +110,7 @@ class SimulatedRun(ProgramRun):
         """The instant and the line at which the program has started each thread of its own."""
         self._read_at: Instant | None = None
         self._reads = 0
+        self._loop_conditions = 0
         self._review_at = 0.0
 
     # --- life cycle -----------------------------------------------------------------------------
@@ -172,6 +179,10 @@ class SimulatedRun(ProgramRun):
         if self._asyncio:
             yield from self._asyncio.frames()
 
+    def line_of_task(self, task: trio.lowlevel.Task) -> str:
+        """Return the line at which one of the program's trio tasks waits. Any thread may ask."""
+        return user_line(self._asyncio.frames() if self._asyncio else awaiting_frames(task.coro))
+
     # --- clocks ---------------------------------------------------------------------------------
 
     def times(self) -> tuple[Instant, Instant]:
@@ -190,10 +201,12 @@ class SimulatedRun(ProgramRun):
         if self._read_at != self.loop.now:
             self._read_at = self.loop.now
             self._reads = 0
+            self._loop_conditions = 0
             self._review_at = time.perf_counter() + real_waits.STANDSTILL_S
         elif time.perf_counter() > self._review_at:
             self._review_at += real_waits.REAL_POLL_S
-            if self._reads > CLOCK_READS_MAX or _is_in_loop_condition():
+            self._loop_conditions += _is_in_loop_condition()
+            if self._reads > CLOCK_READS_MAX or self._loop_conditions >= LOOP_CONDITIONS_MAX:
                 raise self.refuse(
                     "this loop polls a clock that stands still until the program sleeps: await a "
                     "sleep in it, or time real work with time.perf_counter"
@@ -361,15 +374,22 @@ class SimulatedRun(ProgramRun):
 
 
 class _ContextSwitch(trio.abc.Instrument):
-    """Enters a program's `ProcessState` for each step, which includes the turns of its threads."""
+    """Notes each step of a program, and enters its `ProcessState` for the step.
+
+    A step includes the turns of the program's threads.
+    """
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         if (run := task.context.get(CURRENT_RUN)) and isinstance(run, SimulatedRun) and run.process:
             run.process.enter()
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        if (run := task.context.get(CURRENT_RUN)) and isinstance(run, SimulatedRun) and run.process:
-            run.process.leave()
+        if (run := task.context.get(CURRENT_RUN)) and isinstance(run, SimulatedRun):
+            run.loop.real_waits.last_step = (
+                None if run.has_crashed else partial(run.line_of_task, task)
+            )
+            if run.process:
+                run.process.leave()
 
 
 _CONTEXT_SWITCH = _ContextSwitch()

@@ -185,7 +185,7 @@ def _install_surroundings(changes: Replacements) -> None:
     changes.replace(asyncio, "as_completed", _as_completed, _any_run)
     is_enabled = logging.Logger.isEnabledFor
     changes.replace(logging.Logger, "isEnabledFor", _is_logged, _any_run)
-    changes.replace(logging.Logger, "handle", partial(_handle, is_enabled), _any_run)
+    changes.replace(logging.Logger, "callHandlers", partial(_handle, is_enabled), _any_run)
     # Only the main thread may set a handler, and no real signal is meant for a program.
     changes.replace(signal, "signal", _set_handler, _any_run)
     changes.replace(asyncio.SelectorEventLoop, "add_signal_handler", _add_handler, _any_run)

@@ -17,6 +17,7 @@ import trio
 
 from sim import Simulation
 from sim.drivers.programs import real_waits, worker_threads
+from sim.drivers.scripts import stepping
 from sim.scenario.errors import Unsupported
 from tests.sim.drivers.lone_program import PAIR, run
 
@@ -235,6 +236,16 @@ def test_a_wait_that_cannot_end_is_refused(program, impatient):
         run(program)
 
 
+def test_a_loop_may_ask_the_clock_after_a_long_computation(monkeypatch):
+    def program(client):
+        deadline = time.monotonic() + 100
+        while time.monotonic() < deadline:
+            time.sleep(10)
+
+    monkeypatch.setattr(real_waits, "STANDSTILL_S", 0)  # Every computation is then a long one.
+    assert run(program) == (None, 100)
+
+
 @both_libraries
 def test_a_thread_may_wait_for_a_lock_only_while_no_time_must_pass(library, impatient, monkeypatch):
     async def program(client, held_s):
@@ -266,3 +277,22 @@ def test_a_long_computation_is_reported_and_goes_on(monkeypatch, caplog):
     monkeypatch.setattr(real_waits, "STANDSTILL_S", 0.2)
     assert run(program) == (None, 0)
     assert caplog.messages[0].startswith("test_real_waits.py:")
+
+
+@pytest.mark.long
+@both_libraries
+def test_a_task_that_only_yields_is_reported(library, impatient, monkeypatch, caplog):
+    async def spin():
+        for _ in range(100_000):
+            if line not in caplog.text:
+                await anyio.lowlevel.checkpoint()
+
+    async def program(client):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(spin)
+
+    line = f"test_real_waits.py:{spin.__code__.co_firstlineno + 3}: simulated time stands still"
+    monkeypatch.setattr(stepping, "WATCH_S", 0.01)
+    monkeypatch.setattr(real_waits, "frames_of", lambda _: [])  # It is seldom seen running.
+    assert run(program, library=library) == (None, 0)
+    assert line in caplog.text

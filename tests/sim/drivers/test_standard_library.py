@@ -137,19 +137,21 @@ def test_a_simulation_leaves_its_process_as_it_found_it(tmp_path, monkeypatch):
     assert not time_machine.escape_hatch.is_travelling()
 
 
-def test_the_saved_log_has_records_that_the_root_logger_drops(tmp_path, caplog):
+def test_the_saved_log_has_records_that_the_root_logger_drops(tmp_path, caplog, monkeypatch):
     def program(client):
         nap(60)
         logging.getLogger("fire").info("smoke over %s", "Etna")
         logging.getLogger("fire").debug("details")
+        logging.getLogger("fire").error("password")
         raise KeyError("mine")
 
+    monkeypatch.setattr(logging.getLogger("fire"), "filters", [lambda each: each.msg != "password"])
     with Simulation(PAIR) as mesh:
         with pytest.raises(KeyError):
             mesh.spawn("b", program).wait()
         text = (mesh.save(tmp_path / "run", report=False) / "programs.log").read_text()
     assert "smoke over Etna" in text and "KeyError: 'mine'" in text
-    assert "details" not in text and "smoke" not in caplog.text
+    assert "details" not in text and "password" not in text and "smoke" not in caplog.text
 
 
 RESTING = """
