@@ -68,8 +68,15 @@ def _ends(action: TimelineEvent, fault: TimelineEvent) -> bool:
     return True
 
 
-def pass_periods(node: str, plan: ContactPlan | None, outcome: Outcome) -> list[NodePeriod]:
-    """Return a node's contacts between a satellite and a station during a run, in time order."""
+def pass_periods(
+    node: str, plan: ContactPlan | None, outcome: Outcome, *, is_listed: bool = False
+) -> list[NodePeriod]:
+    """Return a node's contacts between a satellite and a station during a run, in time order.
+
+    Args:
+        is_listed: Whether the scenario lists its contacts. It then has no stations, so every
+            contact counts as a pass, unless it lasts for the whole run.
+    """
     if plan is None or node not in plan.names:
         return []
     site = plan.names.index(node)
@@ -77,7 +84,11 @@ def pass_periods(node: str, plan: ContactPlan | None, outcome: Outcome) -> list[
     rows = np.flatnonzero((plan.a == site) | (plan.b == site))
     running = frozenset(outcome.nodes)
     by_peer: dict[str, list[NodePeriod]] = {}
-    for row in rows[is_ground[plan.a[rows]] != is_ground[plan.b[rows]]]:
+    if is_listed:
+        is_pass = (plan.begin[rows] > outcome.start) | (plan.finish[rows] < outcome.finish)
+    else:
+        is_pass = is_ground[plan.a[rows]] != is_ground[plan.b[rows]]
+    for row in rows[is_pass]:
         peer = plan.names[plan.a[row] + plan.b[row] - site]
         begin = max(int(plan.begin[row]), outcome.start)
         finish = min(int(plan.finish[row]), outcome.finish)

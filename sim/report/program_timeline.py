@@ -87,7 +87,8 @@ def _lanes(run: SavedRun) -> tuple[list[_Lane], str]:
     for node in sorted(shown, key=lambda node: order.get(node, len(order))):
         own = actions_at(node, actions)
         faults = fault_periods(own, outcome.finish)
-        lanes.append(_Lane(node, records[node], own, faults, pass_periods(node, plan, outcome)))
+        passes = pass_periods(node, plan, outcome, is_listed=bool(run.record.asked.members))
+        lanes.append(_Lane(node, records[node], own, faults, passes))
     return lanes, sentences(cap_note(NODES_MAX, len(records), "nodes", "worst affected"), note)
 
 
@@ -119,7 +120,7 @@ def _plot(outcome: Outcome, lanes: Sequence[_Lane], note: str) -> Plot:
 
     if dropped := sum(each.dropped for each in outcome.program_log):
         note = sentences(note, f"The log was full, so noisy programs lost {dropped:,} records.")
-    caption = "During a pass, a satellite and a station can link unless a fault prevents it."
+    caption = "During a pass, its two nodes can link unless a fault prevents it."
     size = FigureSize(10.0, 1.0 + 0.32 * len(lanes))
     return Plot("program-log", "Records, faults and passes", caption, paint, size, True, note)
 

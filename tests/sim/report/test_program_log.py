@@ -79,6 +79,18 @@ def test_passes_are_ground_contacts_within_the_run() -> None:
 
 
 @pytest.mark.long
+def test_listed_contacts_are_passes_unless_they_never_end(tmp_path: Path) -> None:
+    contacts = '[{ between = ["a", "b"], from = "1s", to = "2s" }, { between = ["a", "c"] }]'
+    run = simulate(f'members = ["a", "b", "c"]\nduration = "4s"\ncontacts = {contacts}', tmp_path)
+    start = run.outcome.start
+    outcome = replace(run.outcome, program_log=(ProgramRecord(start, "a", "p", "INFO", "", start),))
+    document = read_scenario(tmp_path / "t.toml")
+    write_run(tmp_path / "run", FinishedRun(document, (), run.record, outcome, run.chart))
+    page = program_timeline_html(read_run(tmp_path / "run"))
+    assert "begins with b" in page and "with c" not in page
+
+
+@pytest.mark.long
 def test_saved_log_of_many_nodes_shows_the_failed_one_with_its_faults(tmp_path: Path) -> None:
     kill = 'timeline = [{ at = "1s", do = "kill", nodes = "a", for = "1s" }]'
     run = simulate(f'members = ["a", "b"]\nduration = "4s"\n{kill}', tmp_path)
