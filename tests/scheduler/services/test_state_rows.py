@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import combinations
 
 import pytest
 
@@ -15,6 +16,7 @@ from protocols.jobspec import PlacementSpec
 from protocols.service import NEVER_S
 from protocols.types import SECOND
 from sim.scenario.workload import task_command
+from sim.world import World
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.scheduler.services.service_groups import groups, leader, pause_s, serve
 
@@ -33,6 +35,21 @@ def copies(world):
 )
 def test_only_a_small_state_travels_in_a_row(size, expected):
     assert copies(serve(full_mesh(), command=task_command(size, 0))) == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("size", "rows"), [(500, "abc"), (4_000, "")])
+def test_a_thin_route_takes_only_rows_whose_snapshot_would_not_delay_a_takeover(size, rows):
+    world = World(1, start=1_000 * SECOND)
+    for name in "abc":
+        world.add(name)
+    world.start()
+    for here, there in combinations("abc", 2):
+        world.connect(here, there, rates_bps=(64e3, 64e3))
+    world.run_for(15 * SECOND)
+    serve(world, every_s=NEVER_S, command=task_command(size, 0))
+    world.run_for(10 * SECOND)
+    assert copies(world) == (rows, "abc")
 
 
 @pytest.mark.long

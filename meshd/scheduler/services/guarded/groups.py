@@ -15,6 +15,7 @@ import protocols
 from meshd.core import BlobPushed, Effect, OwnerKind, PayloadArrived, Persist
 from meshd.core.refusals import refusal
 from meshd.network.context import NodeContext
+from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.guardian.replica import LAPSE_NS
 from meshd.scheduler.jobs.guardian.replicator import FETCH_AGAIN_NS, MESSAGE_LIFETIME_NS
 from meshd.scheduler.jobs.identity import identity_of
@@ -43,7 +44,7 @@ from meshd.scheduler.services.guarded.record import (
     stored_records,
 )
 from meshd.scheduler.services.guarded.recruitment import Recruitment
-from meshd.scheduler.services.guarded.state_rows import state_row
+from meshd.scheduler.services.guarded.state_rows import row_bytes_max, state_row
 from meshd.scheduler.services.unguarded import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERVICES_MAX
 from protocols import abilities
 from protocols.errors import ProtocolError
@@ -80,6 +81,7 @@ class ServiceGroups:
         self._on_step = on_step
         self._on_unknown = on_unknown
         self.recruitment = Recruitment(me, context.router, scheduler.loads, ownership)
+        self._rates = RouteRates(me, context.router)
         lifetime_ns = context.pace.stretch(MESSAGE_LIFETIME_NS)
         self._messenger = Messenger(
             me, PacketLabel.SERVICE_REPLICATION, SERVICE_GUARD_PORT, protocols.GUARD, lifetime_ns
@@ -116,14 +118,18 @@ class ServiceGroups:
             group.proposed_blobs.append(state.blob)
             followers = group.raft.followers
             data = self._context.pins.recent_content(state.blob)
-            supports = self._context.router.directory.supports
-            if data is not None and all(supports(n, abilities.STATE_ROWS) for n in followers):
+            if data is not None and all(self._takes_row(node, data, now) for node in followers):
                 rows = rows | state_row(group.raft.pending_rows, state, data)
             else:
                 ready = (node for node, each in followers.items() if not each.unanswered)
                 effects += [BlobPushed(state.blob, node) for node in ready]
         output = group.raft.propose({**rows, REGISTER_KEY: msgpack.encode(state)}, now)
         return effects + self._after(group, output, now)
+
+    def _takes_row(self, node: NodeId, state: bytes, now: Instant) -> bool:
+        """Return whether a follower's release and its route allow a state to travel in a row."""
+        is_able = self._context.router.directory.supports(node, abilities.STATE_ROWS)
+        return is_able and len(state) <= row_bytes_max(self._rates.to_bps(node, now))
 
     def end(self, group: ServiceGroup, reason: str, now: Instant) -> list[Effect]:
         """Propose the end of a service, with the error code of a cancellation or else ""."""

@@ -13,14 +13,22 @@ from functools import lru_cache
 
 from meshd.base.waits import Backoff, Pace
 from meshd.core import Effect, WriteBlob
+from meshd.routing.route_rates import bytes_within
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.services.guarded.outcomes import Rows
 from meshd.scheduler.services.guarded.record import ANSWERS_KEPT, ServiceState
+from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import MINUTE, SECOND, Cid, Instant
 
 STATE_KEYS = tuple(f"{REGISTER_KEY}/state/{slot}" for slot in range(ANSWERS_KEPT + 2))
 """The keys of the rows for the latest state, the one before it, and those that are answers."""
+
+SNAPSHOT_NS = SECOND
+"""Time in which a route must be able to carry all of those rows.
+
+A new leader sends them all to a follower that is behind, and may serve no request until then.
+"""
 
 WRITE_BEHIND_NS = 2 * SECOND
 """Time without a new state after which a follower stores the states in its rows as blobs too."""
@@ -58,6 +66,11 @@ class WriteBehind:
         self.due_at = now + pace.stretch(WRITE_BACKOFF.delay_ns(self.attempts))
         self.attempts += 1
         return [WriteBlob(cid, 0, data, len(data)) for cid, data in states.items()]
+
+
+def row_bytes_max(rate_bps: float) -> int:
+    """Return the size of the largest state that travels in a row over a route with this rate."""
+    return bytes_within(SNAPSHOT_NS // len(STATE_KEYS), rate_bps, 0, PUSHED_BYTES_MAX)
 
 
 def states_in(rows: Rows) -> dict[Cid, bytes]:
