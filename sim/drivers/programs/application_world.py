@@ -198,10 +198,16 @@ class WorldApplications:
                 if self.spawned.runs_on(host.name):
                     self.spawned.on_killed(host.name)
                     self.loop.run_until_idle()
-            if self._may_hold_descriptors(host):
-                # A crash releases locks and ports. Here reference cycles hold them, such as that of
-                # a connection to SQLite, whose late rollback would delete its successor's journal.
-                gc.collect()
+            self.release_descriptors(host)
+
+    def release_descriptors(self, host: Host) -> None:
+        """Release the locks and ports of a host's ended programs, as the end of a process does.
+
+        Reference cycles hold them, such as that of a connection to SQLite, whose late rollback
+        would delete its successor's journal.
+        """
+        if self._may_hold_descriptors(host):
+            gc.collect()
 
     def _may_hold_descriptors(self, host: Host) -> bool:
         """Return whether a host's ended programs may have left a file or a bound socket open."""

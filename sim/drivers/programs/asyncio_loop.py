@@ -29,7 +29,8 @@ from meshd.host.adapters.private_parts import (
     has_unseen_error,
     is_subprocess_awaited,
 )
-from sim.drivers.programs.interrupts import CANCELLATIONS_MAX, warn_of_stuck_program
+from sim.drivers.programs.interrupts import CANCELLATIONS_MAX, IS_IN_PROGRAM, warn_of_stuck_program
+from sim.drivers.programs.program_run import CURRENT_RUN
 from sim.drivers.programs.user_lines import awaiting_frames
 
 if TYPE_CHECKING:
@@ -196,6 +197,9 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
 
     def create_task(self, coro: Coroutine[Any, Any, T], **keys: Any) -> asyncio.Task[T]:
         number = next(self._numbers)
+        if (context := keys.get("context")) is not None and CURRENT_RUN not in context:
+            for variable in (CURRENT_RUN, IS_IN_PROGRAM):  # Or the task would see the real clock.
+                context.run(variable.set, variable.get())
         task: asyncio.Task[T]
         if self.get_task_factory():
             task = super().create_task(coro, **keys)

@@ -105,6 +105,7 @@ class _Process:
 
     def start(self) -> None:
         self._shared.attend(self._host)
+        self._shared.release_descriptors(self._host)
         self._shared.replacements.use(WAIT_HOOKS, _STABLE_JOBS, *changes_for(self._run.program))
         try:
             self._prepare_files()

@@ -1,5 +1,6 @@
 """A resident function runs on simulated nodes as it would in a process of its own."""
 
+import gc
 import os
 import sys
 from pathlib import Path
@@ -193,6 +194,31 @@ def test_only_functions_with_installed_requirements_are_accepted(mesh):
             start(mesh, source, requirements=[missing])
     start(mesh, source, requirements=["numpy>=2", "absent; python_version < '3'"])
     assert printed(mesh) == ["up"]
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_an_exception_ends_a_transaction_whose_connection_is_never_closed(mesh):
+    source = """
+        import gc, sqlite3
+
+        async def watch(client):
+            is_first = not (client.folder / "db").exists()
+            database = sqlite3.connect(client.folder / "db", timeout=0)
+            database.execute("create table if not exists rows (n)")
+            database.execute("insert into rows values (1)")
+            if is_first:
+                raise ValueError
+            gc.collect()  # The first run's connection would now delete this one's journal.
+            database.commit()
+            print(database.execute("select * from rows").fetchall())
+            await asyncio.sleep(100)
+    """
+    gc.disable()
+    try:
+        start(mesh, source)
+    finally:
+        gc.enable()
+    assert printed(mesh)[1:] == ["[(1,)]"]
 
 
 def test_a_seed_repeats_a_program_with_jobs_and_errors(monkeypatch):

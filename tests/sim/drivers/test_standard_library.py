@@ -3,6 +3,7 @@
 # ruff: noqa: TID251
 
 import asyncio
+import contextvars
 import importlib
 import logging
 import queue
@@ -185,3 +186,13 @@ def test_a_job_may_use_the_functions_that_are_replaced(tmp_path):
     (tmp_path / "script.py").write_text(SUBMITTING)
     done = subprocess.run([sys.executable, tmp_path / "script.py"], capture_output=True, text=True)
     assert (done.stdout, done.stderr) == ("{'a': [5]}\n", "")
+
+
+def test_a_task_with_an_empty_context_sees_the_clock_of_its_node():
+    async def read():
+        return now()
+
+    async def program(client):
+        return await asyncio.create_task(read(), context=contextvars.Context()) - now()
+
+    assert run(program)[0] == 0
