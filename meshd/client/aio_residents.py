@@ -81,7 +81,7 @@ class AsyncResidentCalls(ABC):
 
         Args:
             name: Name of the program.
-            here: Stop only this node's copy. That is always so if another node has started it.
+            here: Stop only this node's copy. This is implied if another node started the program.
 
         Raises:
             NotFound: "unknown-resident" if the daemon has neither started it nor runs it.
@@ -93,7 +93,7 @@ class AsyncResidentCalls(ABC):
 
         Args:
             name: Name of the program.
-            here: Delete only this node's copy. That is always so if another node has started it.
+            here: Delete only this node's copy. This is implied if another node started the program.
 
         Raises:
             MeshError: "unknown-resident", or "not-finished" if it has not been told to stop.
@@ -104,7 +104,7 @@ class AsyncResidentCalls(ABC):
         """Reset the watchdog of the calling resident program.
 
         Returns:
-            Whether the caller is a resident program. The same code thus runs if started by hand.
+            True in a resident program. In any other, the call does nothing and returns False.
         """
         return await self._run(self._mesh.heartbeat)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from tests.docs import (
     reference_access,
     reference_cli,
+    reference_client,
     reference_config,
     reference_errors,
     reference_http_api,
@@ -23,6 +24,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "cli.md": reference_cli.render,
     "config.md": reference_config.render,
     "http-api.md": reference_http_api.render,
+    "client-methods.md": reference_client.render,
     "metrics.md": reference_metrics.render,
     "limits.md": reference_limits.render,
     "errors.md": reference_errors.render,

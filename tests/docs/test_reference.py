@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from inspect import signature
 from pathlib import Path
 
 import pytest
 
 from meshd.cli.event_kinds import CODES_FILE
+from meshd.client import Mesh
+from tests.docs import reference_client
 from tests.docs.reference_errors import CODES, raised_codes, render_daemon_codes
 from tests.docs.reference_http_api import undescribed
 from tests.docs.reference_limits import LIMITS
@@ -46,6 +49,18 @@ def test_the_shipped_error_codes_are_current() -> None:
 
 def test_every_field_and_parameter_of_the_http_api_is_described() -> None:
     assert undescribed() == []
+
+
+def test_every_method_of_the_client_has_one_place_on_its_page() -> None:
+    listed = [name for _, names in reference_client.SECTIONS.values() for name in names.split()]
+    assert sorted(listed) == [name for name in dir(Mesh) if not name.startswith("_")]
+
+
+@pytest.mark.parametrize("name", [name for name in dir(Mesh) if not name.startswith("_")])
+def test_a_method_of_the_client_describes_exactly_its_arguments(name: str) -> None:
+    function = reference_client.function_of(name)
+    described = reference_client.entries(reference_client.parts_of(function).get("Args", ""))
+    assert [each.lstrip("*") for each in described] == [*signature(function).parameters][1:]
 
 
 def _sources() -> Iterator[str]:
