@@ -55,7 +55,10 @@ def blocks_of(language: str) -> list[Any]:
 @cache
 def anchors(page: Path) -> set[str]:
     """Targets within a page, by GitHub's rule for headings."""
-    headings = HEADING.findall(FENCE.sub("", page.read_text(encoding="utf-8")))
+    source = page.read_text(encoding="utf-8")
+    if included := re.match(r"```\{include} (\S+)", source):
+        return anchors(page.parent / included[1])
+    headings = HEADING.findall(FENCE.sub("", source))
     texts = (re.sub(r"\[(.+?)\]\(.+?\)", r"\1", heading) for heading in headings)
     return {re.sub(r"[^\w\- ]", "", text).strip().lower().replace(" ", "-") for text in texts}
 
@@ -200,7 +203,7 @@ def test_only_the_pages_on_upgrades_name_a_release() -> None:
 
 
 def test_the_reference_lists_every_earlier_spelling() -> None:
-    page = (ROOT / "docs/reference/earlier-releases.md").read_text(encoding="utf-8")
+    page = FENCE.sub("", (ROOT / "docs/reference/earlier-releases.md").read_text(encoding="utf-8"))
     options = {old for renamed in OLD_OPTIONS.values() for old in renamed}
     named = set(re.findall(r"`(-[\w-]+)[` ]", page)) | set(re.findall(r"`([^`]+)`", page))
     assert sorted({*OLD_COMMANDS, *options} - named) == []
