@@ -147,6 +147,9 @@ SLOW = (
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
+UNWRITTEN = ("widest", "counter", "beacon-loss")
+"""Subjects for which the manual has only the command, so that `--write` just shows them."""
+
 
 def main() -> None:
     """Run the subjects named on the command line, or by default all that are not in `SLOW`."""
@@ -169,7 +172,7 @@ def main() -> None:
     console = Console(width=165)
     console.print(f"On {hardware()}\n", highlight=False)
     for subject, show in known.items():
-        if subject in selected and arguments.write:
+        if subject in selected and arguments.write and subject not in UNWRITTEN:
             markdown = MarkdownConsole(console)
             show(markdown)
             write_section(subject, hardware(), markdown.text)

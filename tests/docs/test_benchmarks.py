@@ -58,9 +58,21 @@ def test_written_tables_get_the_installed_release(
     assert unlabelled_tables(page.read_text()) == ["| by hand |\n"]
 
 
-def test_every_subject_has_its_place() -> None:
-    marks = re.findall(r"<!-- make bench ARGS=([\w-]+) -->", PAGE.read_text(encoding="utf-8"))
-    assert sorted(marks) == sorted(bench.SHOWS)
+def test_every_subject_has_a_table_or_its_command_on_the_page() -> None:
+    text = PAGE.read_text(encoding="utf-8")
+    blocks = re.findall(rf"(?s)<!-- make bench ARGS=([\w-]+) -->(.*?){END}", text)
+    assert sorted([*(subject for subject, _ in blocks), *bench.UNWRITTEN]) == sorted(bench.SHOWS)
+    assert [subject for subject, block in blocks if "\n|" not in block] == []
+    assert [name for name in bench.UNWRITTEN if f"`make bench ARGS={name}`" not in text] == []
+
+
+def test_a_subject_without_a_table_is_only_shown(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setitem(bench.SHOWS, "widest", lambda console: console.print("measured"))
+    monkeypatch.setattr("sys.argv", ["bench", "widest", "--write"])
+    bench.main()
+    assert "measured" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("subject", bench.COMPARISONS)
