@@ -4,7 +4,7 @@ A leader offers in a heartbeat to send no other for some time. The follower exte
 timeout by that time, and echoes the offer. Both then rely on the mesh's failure detector, and wake
 at the first sign of trouble. Every offer expires, because that detector misses black holes.
 
-Only timers are affected, and Raft sees no extra message but a repeated heartbeat, so it stays safe.
+Only timers are affected, and each extra message is a copy of an earlier one, so Raft stays safe.
 """
 
 from __future__ import annotations
@@ -190,12 +190,6 @@ class GroupSleep:
     def on_message(self, source: NodeId, message: RaftMessage, now: Instant) -> RaftOutput:
         """Pass a message to the member, and begin or end the pause that it concerns."""
         raft = self.raft
-        if type(message) is AppendReply and message.sleep_ns == 0:
-            # A follower has woken. This is no proof that it still follows, because a frozen leader
-            # gets the reminder only after the election that it has announced.
-            if source in self.pauses:
-                self.rouse(now)
-            return RaftOutput()
         if type(message) is RequestVote:  # A voter that refuses may have to stand itself.
             self.rouse(now)
             if self.awaited_leader:
@@ -232,12 +226,15 @@ class GroupSleep:
     def _on_reply(self, node: NodeId, reply: AppendReply, now: Instant) -> None:
         pause = self.pauses.get(node)
         if pause is not None and pause.is_agreed:
-            self.rouse(now)  # The follower has news, or another append has ended its pause.
+            self.rouse(now)  # The follower has woken, and needs a heartbeat.
         elif pause is not None and reply.sleep_ns and is_up_to_date(self.raft, node):
             pause.is_agreed = True
             progress = self.raft.followers[node]
             progress.heard_at = progress.next_send_at = max(now, pause.until)
-        self._unheard_since.pop(node, None)
+        if reply.sleep_ns != 0:  # A reminder may have waited through a freeze and an election.
+            self._unheard_since.pop(node, None)
+        elif node in self._unheard_since and is_up_to_date(self.raft, node):
+            self.raft.followers[node].next_send_at = now
         self._reminders.pop(node, None)
         if not self._reminders:
             self.remind_at = None

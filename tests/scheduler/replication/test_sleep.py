@@ -118,6 +118,17 @@ def test_a_search_finds_a_sleeping_leader_after_one_round_trip():
     assert roles_found(idle("service"), 0.05) == ["leader"]
 
 
+def test_a_follower_that_wakes_gets_a_heartbeat_at_once_although_its_leader_woke_first():
+    world = idle("service")
+    world.run_for(-(world.now - SECOND // 10) % (2 * SECOND))  # No heartbeat is due soon.
+    leader = group_at(world, "a").sleep
+    leader.rouse(world.now)
+    (reminder,) = (each.reminder for each in group_at(world, "b").sleep.pauses.values())
+    leader.on_message(world.host("b").id, reminder, world.now)
+    assert leader.is_in_doubt
+    assert leader.raft.followers[world.host("b").id].next_send_at == world.now
+
+
 def test_a_sleeper_without_a_quorum_never_reports_itself_as_the_leader(monkeypatch):
     """A caller therefore sends it no change, and can report `no-quorum` with certainty."""
     world = idle("service")
