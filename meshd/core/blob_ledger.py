@@ -22,6 +22,15 @@ COPY_ROW_BYTES = 256
 PARTIALS_MAX = 256
 """Default maximum number of incomplete blobs in a store."""
 
+CACHED_BLOBS_MAX = 100_000
+"""Maximum number of released blobs that stay cached when another blob is stored.
+
+Each has an entry in memory, and a large disk alone would have room for many millions of small ones.
+"""
+
+SURPLUS_EVICTIONS_MAX = 256
+"""Maximum number of blobs that one write evicts because of their number, so that it stays quick."""
+
 LOST_MAX = 1_024
 """Number of damaged blobs that a store remembers, to tell them from blobs that it never had."""
 
@@ -222,6 +231,8 @@ class BlobLedger:
     def room_for(self, space: int, disk_shortage: int = 0) -> tuple[str, list[Cid]]:
         """Choose the blobs to evict so that `space` more bytes fit. The caller removes them.
 
+        Cached blobs beyond `CACHED_BLOBS_MAX` are chosen even if the space is free.
+
         Args:
             disk_shortage: The number of bytes that the disk lacks, whatever the limit is.
 
@@ -235,10 +246,11 @@ class BlobLedger:
         excess = max(excess, disk_shortage)
         if excess > self._evictable_bytes:
             return "store-full", []
+        surplus = min(len(self._cached) - CACHED_BLOBS_MAX, SURPLUS_EVICTIONS_MAX)
         victims: list[Cid] = []
         for queue in (self._cached, self._paused):
             for cid, freed in queue.items():
-                if excess <= 0:
+                if excess <= 0 and len(victims) >= surplus:
                     break
                 victims.append(cid)
                 excess -= freed

@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeAlias
+from typing import Literal, TypeAlias
 
 import psutil
 from wasmtime import wat2wasm
@@ -83,7 +83,7 @@ class Star:
             self.run(1, f"n{number}")  # starts its worker
         return statistics.median(times)
 
-    def run(self, shards: int, *nodes: str) -> None:
+    def run(self, shards: int, *nodes: str, guardians: Literal[0, 3] = 0) -> None:
         """Run a job of `shards` shards, only on `nodes` if any are given, and check its outputs."""
         span = self._next, self._next + shards
         self._next += shards
@@ -96,6 +96,7 @@ class Star:
             range=span,
             shards=shards,
             placement=where,
+            guardians=guardians,
         )
         outputs = self.mesh.run(job)
         assert list(map(int, outputs)) == list(range(*span))

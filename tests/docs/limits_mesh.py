@@ -131,6 +131,7 @@ BLOBS = (
         "requests held for blobs that have yet to arrive (others poll)",
         "meshd.network.blobs:WAITERS_MAX",
     ),
+    Limit("freed blobs that stay cached", "meshd.core:CACHED_BLOBS_MAX"),
     Limit("blobs whose holders a node remembers", "meshd.routing:HELD_BLOBS_MAX"),
     Limit("nodes to download from", "meshd.network.blobs:SOURCES_MAX", "", "fetches-full"),
     Limit("blobs in one pushed batch", "protocols:BATCH_CHUNKS_MAX"),
@@ -228,6 +229,8 @@ LINKS = (
     ),
     Limit("nodes that are remembered for dialling back", "meshd.network.forwarding:CALLERS_MAX"),
     Limit("remembered standing links, removed or failed", "meshd.network.forwarding:ENDED_MAX"),
+    Limit("decoded statements that a daemon caches", "meshd.core:READ_MAX"),
+    Limit("valid signatures that a daemon caches", "meshd.host.adapters:SIGNATURES_MAX"),
     Limit(
         "signed statements in the gossip table",
         "meshd.network.gossip:TABLE_MAX",
@@ -277,6 +280,7 @@ REQUESTS = (
     Limit("`--speed` of `meshd local up`", "meshd.local:LOCAL_SPEED_MAX", "", "usage"),
     Limit("daemons of `meshd local up`", "meshd.local:LOCAL_NODES_MAX", "", "usage"),
     Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
+    Limit("runs of shards retained for the dashboard's timeline", "meshd.queries.scene:BARS_MAX"),
     Limit("passes of known nodes retained for `meshd links --past`", "meshd.daemon:PASSES_MAX"),
     Limit(
         "concurrent requests from libp2p clients",

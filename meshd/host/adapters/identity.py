@@ -27,6 +27,9 @@ from protocols.types import NodeId
 _KEY_FILE_BYTES_MAX = 4096
 """Maximum number of bytes that are read from a key file."""
 
+SIGNATURES_MAX = 65_536
+"""Default maximum number of valid signatures in a `SignatureCache`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Identity:
@@ -144,7 +147,7 @@ class SignatureCache:
     cached, so forged ones cannot evict them.
     """
 
-    def __init__(self, known_max: int = 65_536) -> None:
+    def __init__(self, known_max: int = SIGNATURES_MAX) -> None:
         self.known_max = known_max
         self._known: OrderedDict[tuple[NodeId, bytes], None] = OrderedDict()
 

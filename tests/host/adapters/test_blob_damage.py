@@ -18,7 +18,7 @@ import pytest
 
 import protocols
 from meshd.core import BlobOpened, BlobRejected, OpenBlob, ReadBlob
-from meshd.core.blob_ledger import LOST_MAX, SEGMENT_BYTES, BlobLedger
+from meshd.core.blob_ledger import LOST_MAX, SEGMENT_BYTES, SURPLUS_EVICTIONS_MAX, BlobLedger
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.host.adapters import blob_check
 from meshd.host.adapters.blob_store import BlobStore
@@ -281,6 +281,31 @@ def test_both_stores_evict_the_same_blobs(disk: BlobStore) -> None:
         assert disk.verify(used) and memory.verify(used)
         assert disk.cids() == memory.cids()
     assert len(memory.cids()) == 10
+
+
+def test_the_cache_keeps_a_bounded_number_of_blobs_although_space_is_free(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("meshd.core.blob_ledger.CACHED_BLOBS_MAX", 2)
+    pinned = store.put(b"pinned")
+    cached = []
+    for number in range(6):
+        cached.append(store.put(bytes([number])))
+        store.release(cached[-1])
+    newest = store.put(b"newest")
+    assert set(store.cids()) == {pinned, newest, *cached[-2:]}
+
+
+def test_a_large_surplus_of_cached_blobs_is_evicted_in_steps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("meshd.core.blob_ledger.CACHED_BLOBS_MAX", 2)
+    ledger = BlobLedger()
+    cached = [Cid(str(number)) for number in range(2 * SURPLUS_EVICTIONS_MAX)]
+    for cid in cached:
+        ledger.add(cid, 1)
+        ledger.set_released(cid, is_released=True)
+    assert ledger.room_for(1) == ("", cached[:SURPLUS_EVICTIONS_MAX])
 
 
 def test_the_memory_of_lost_blobs_is_bounded() -> None:
