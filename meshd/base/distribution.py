@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+import shutil
 import sys
 from functools import cache
 from importlib.util import find_spec
@@ -13,6 +15,15 @@ DISTRIBUTION = "meshd-orbit"
 
 RUNTIME_PACKAGES = {"onnx": "onnxruntime", "wasm": "wasmtime"}
 """The package that runs each kind of work. Commands need none."""
+
+LIMITED_PACKAGES = {
+    "biscuit-python": ("biscuit_auth", "tokens cannot be issued or checked"),
+    "coincurve": ("coincurve", "libp2p peers with secp256k1 keys are refused"),
+}
+"""The packages without a wheel for Python 3.14, each with its module and the effect of its lack."""
+
+LIMITED_ADVICE = "install meshd with Python 3.11 to 3.13, since the package has no wheel for 3.14"
+"""The remedy for a missing package of `LIMITED_PACKAGES`."""
 
 
 @cache
@@ -32,17 +43,45 @@ def has_runtime(kind: str) -> bool:
     return kind not in RUNTIME_PACKAGES or find_spec(RUNTIME_PACKAGES[kind]) is not None
 
 
+@cache
+def missing_packages() -> tuple[str, ...]:
+    """Return those of the `LIMITED_PACKAGES` that this process cannot import."""
+    return tuple(name for name, (module, _) in LIMITED_PACKAGES.items() if not find_spec(module))
+
+
+def missing_package(package: str) -> MeshError:
+    """Return the error to raise if one of the `LIMITED_PACKAGES` is needed, but not installed."""
+    effect = LIMITED_PACKAGES[package][1]
+    return MeshError("missing-package", f"{effect} without {package}; {LIMITED_ADVICE}")
+
+
+def install_command(*requirements: str) -> str:
+    """Return a shell command that installs packages into the environment of this process.
+
+    The environments that uv creates have no pip, so the command uses the installer that is there.
+    """
+    python = shlex.quote(sys.executable)
+    packages = shlex.join(requirements)
+    if find_spec("pip"):
+        return f"{python} -m pip install {packages}"
+    if find_spec("uv"):
+        return f"{python} -m uv pip install --python {python} {packages}"
+    if shutil.which("uv"):
+        return f"uv pip install --python {python} {packages}"
+    return f"{python} -m ensurepip && {python} -m pip install {packages}"
+
+
 def missing_runtime(kind: str) -> MeshError:
     """Return the error to raise if the package that runs a kind of work is not installed."""
     package = RUNTIME_PACKAGES[kind]
     message = f"work of kind {kind!r} needs the package {package}; install it with: "
-    return MeshError("missing-extra", f"{message}{sys.executable} -m pip install {package}")
+    return MeshError("missing-extra", message + install_command(package))
 
 
 def missing_models_extra() -> MeshError:
     """Return the error to raise if the `models` extra is missing, with the command to
     install it.
     """
-    packages = "huggingface-hub jinja2 llguidance safetensors tokenizers"
+    packages = ("huggingface-hub", "jinja2", "llguidance", "safetensors", "tokenizers")
     message = f"language models need the extra {DISTRIBUTION}[models]; install it with: "
-    return MeshError("missing-extra", f"{message}{sys.executable} -m pip install {packages}")
+    return MeshError("missing-extra", message + install_command(*packages))

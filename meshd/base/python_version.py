@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable
 from contextlib import suppress
+from inspect import Signature, signature
 
 _UV_GLIBCS = (17, 28, *range(31, 41))
 """The minor versions of glibc 2 for which uv has a manylinux platform."""
@@ -13,6 +15,19 @@ _UV_GLIBCS = (17, 28, *range(31, 41))
 def python_version() -> str:
     """Return the minor version of this process's Python, such as "3.12"."""
     return f"{sys.version_info.major}.{sys.version_info.minor}"
+
+
+def signature_of(function: Callable[..., object]) -> Signature:
+    """Return the signature of a user's function, whose annotations may have undefined names.
+
+    Python 3.14 allows those, such as names under `TYPE_CHECKING`, but `inspect` evaluates them.
+    """
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return signature(function, annotation_format=Format.FORWARDREF)
+    else:
+        return signature(function)
 
 
 def python_platform() -> str:

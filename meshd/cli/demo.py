@@ -378,7 +378,8 @@ def magika(
 ) -> None:
     """Detect the type of every file in a folder.
 
-    The job runs Google's Magika model on the mesh. Install the model first with: pip install magika
+    The job runs Google's Magika model on the mesh. The model comes with the package magika. If
+    that is missing, the error gives the command that installs it.
 
     Example: meshd example magika ~/Downloads --split 2
     """

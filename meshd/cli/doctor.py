@@ -16,7 +16,13 @@ from typing import Any, Literal
 
 import typer
 
-from meshd.base.distribution import RUNTIME_PACKAGES, has_runtime
+from meshd.base.distribution import (
+    LIMITED_ADVICE,
+    LIMITED_PACKAGES,
+    RUNTIME_PACKAGES,
+    has_runtime,
+    missing_packages,
+)
 from meshd.base.names import some_names
 from meshd.cli.output import FAILED, Home, Json
 from meshd.cli.problems import describe_down_links, describe_group
@@ -187,12 +193,14 @@ def _daemon(client: Client) -> Iterator[Finding]:
         yield Finding("daemon", "warning", error.message)
         yield from _sandbox(client, {})
         yield from _runtimes([kind for kind in RUNTIME_PACKAGES if has_runtime(kind)])
+        yield from _packages(missing_packages())
         return
     yield Finding("daemon", "ok", f"{status['name']} is up, process {status['pid']}")
     yield _trust(status["trust"])
     if "sandbox" in status:  # Releases up to 0.2.0 have none.
         yield from _sandbox(client, status)
     yield from _runtimes(status.get("kinds", RUNTIME_PACKAGES))
+    yield from _packages(status.get("missing_packages", ()))  # Releases up to 0.8.0 lack none.
     yield from _links(status)
     yield _encryption(status)
     yield from _drains(status)
@@ -259,6 +267,14 @@ def _runtimes(kinds: Collection[str]) -> Iterator[Finding]:
             found = f"this node runs no work of kind {kind!r}, because it lacks {package}"
             advice = "install that package in the daemon's environment, and restart the daemon"
             yield Finding("runtime", "warning", found, advice)
+
+
+def _packages(missing: Collection[str]) -> Iterator[Finding]:
+    """Warn of what a node cannot do without the packages that have no wheel for Python 3.14."""
+    for package, (_, effect) in LIMITED_PACKAGES.items():
+        if package in missing:
+            found = f"this node lacks {package}, so {effect}"
+            yield Finding("package", "warning", found, f"if that matters, {LIMITED_ADVICE}")
 
 
 def _images(obstacle: str) -> Finding:

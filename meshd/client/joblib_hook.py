@@ -13,6 +13,8 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any
 
+from meshd.base.distribution import install_command
+
 FIRST_VERSION = (1, 5)
 """The oldest version of joblib that has the interface for backends which ours implements."""
 
@@ -43,7 +45,7 @@ def _check_version(version: str) -> None:
     """Raise `RuntimeError` if the backend does not support this version of joblib."""
     if not FIRST_VERSION <= tuple(map(int, re.findall(r"\d+", version)[:2])) < NEXT_MAJOR:
         message = f'the backend "meshd" does not work with joblib {version}'
-        raise RuntimeError(f'{message}; install another: pip install "joblib>=1.5,<2"')
+        raise RuntimeError(f"{message}; install another: {install_command('joblib>=1.5,<2')}")
 
 
 class _JoblibFinder:

@@ -1,16 +1,15 @@
 """The file type example, which classifies each file in a directory with Magika's model.
 
 The model (a 3 MB ONNX file) and its labels come from the `magika` package (Google, Apache-2.0),
-which meshd does not otherwise need: `pip install magika`. Feature extraction and the conversion of
-scores to a label follow the package's description of its version 3 models. The tests compare the
-resulting labels with the package's own.
+which meshd does not otherwise need. Feature extraction and the conversion of scores to a label
+follow the package's description of its version 3 models. The tests compare the resulting labels
+with the package's own.
 """
 
 from __future__ import annotations
 
 import importlib.util
 import json
-import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.base.distribution import install_command
 from protocols.errors import InputError, MeshError
 
 FILES_MAX = 20_000
@@ -95,7 +95,7 @@ def load_file_types() -> FileTypes:
     folder = Path(package.origin).parent if package and package.origin else None
     models = sorted(folder.glob("models/standard_v3_*/model.onnx")) if folder else []
     if folder is None or not models:
-        message = f"the model comes with the magika package: {sys.executable} -m pip install magika"
+        message = f"the model comes with the magika package: {install_command('magika')}"
         raise MeshError("magika-missing", message)
     kinds = json.loads((folder / "config" / "content_types_kb.min.json").read_text())
     return FileTypes(

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from meshd.base.intake.functions import UserFunction
 from meshd.base.names import did_you_mean
+from meshd.base.python_version import signature_of
 from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import RULE_VALUE_BYTES_MAX
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant
@@ -114,7 +115,7 @@ def _check_hooks(function: UserFunction, kind: type, hooks: dict[str, Callable[.
     """Refuse a hook with the wrong parameters, and one that would never be called or heard."""
     for name, hook in hooks.items():
         try:
-            inspect.signature(hook).bind(*HOOKS[name])
+            signature_of(hook).bind(*HOOKS[name])
             is_plain = not (inspect.iscoroutinefunction(hook) or inspect.isgeneratorfunction(hook))
         except (TypeError, ValueError):
             is_plain = False

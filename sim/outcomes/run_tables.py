@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable
 from math import nan
 from typing import Any, NamedTuple, TypeAlias
 
+from meshd.base.distribution import install_command
 from protocols.errors import InputError
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration, Instant
 from sim.outcomes.durations import (
@@ -81,11 +81,8 @@ def import_pandas() -> Any:
     try:
         import pandas
     except ImportError:
-        message = (
-            "loading results needs pandas, from the extra [research]: "
-            f"{sys.executable} -m pip install pandas"
-        )
-        raise InputError("pandas-missing", message) from None
+        message = "loading results needs pandas, from the extra [research]: "
+        raise InputError("pandas-missing", message + install_command("pandas")) from None
     return pandas
 
 

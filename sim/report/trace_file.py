@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
-from backports import zstd
 
 import protocols
+from meshd.base.zstd import zstd
 from protocols.errors import InputError, ProtocolError
 from protocols.types import HOUR, SECOND, Instant
 from sim.engine.trace import ENTRY_FORMAT, NAME_ENTRY, SUMMARY

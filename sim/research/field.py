@@ -151,7 +151,7 @@ def _ask(name: str, python: str, question: dict[str, Any]) -> _Answer | str:
             raise InputError("bad-options", f"cannot run {python}: {error.strerror}") from None
         if run.returncode == field_worker.NOT_INSTALLED:
             distribution = field_worker.SIMULATORS[name][1]
-            return f"not installed: pip install {distribution}, and give --python {name}=PYTHON"
+            return f"not installed: give --python {name}=PYTHON, a Python that has {distribution}"
         if run.returncode or not (answer := Path(folder, "answer.json")).is_file():
             last_line = run.stderr.decode(errors="replace").strip().rpartition("\n")[2]
             return f"failed: {last_line or f'no answer, exit code {run.returncode}'}"

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from meshd.base.child_python import end_safe_path, safe_path
-from meshd.base.distribution import installed_version
+from meshd.base.distribution import install_command, installed_version
 from meshd.host.adapters.processes import usable_cores
 from protocols.errors import InputError
 from sim.report.run_folder import capture_folder, rescue_run, write_run
@@ -375,7 +375,7 @@ class DaskWorkers:
         try:
             distributed: Any = import_module("distributed")
         except ImportError:
-            message = f"--dask needs Dask: {sys.executable} -m pip install distributed"
+            message = f"--dask needs Dask: {install_command('distributed')}"
             raise InputError("dask-missing", message) from None
         try:
             client = distributed.Client(self._address, timeout=CONNECT_S, set_as_default=False)

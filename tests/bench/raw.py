@@ -15,6 +15,7 @@ from typing import Any
 
 import trio
 
+import meshd.host.adapters.libp2p  # noqa: F401 (on Python 3.14, libp2p needs its import hook)
 from tests.bench.measure import ROOT
 
 RAW_MB = 96

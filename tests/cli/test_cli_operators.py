@@ -88,6 +88,7 @@ def test_a_key_that_others_may_read_is_not_used(acme: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.tokens
 def test_capabilities_are_granted_and_narrowed(acme: Path) -> None:
     run = meshd("operator", "grant", "--operator", str(acme), "--hours", "2", "--json")
     wide = run.json["capability"]

@@ -120,6 +120,7 @@ def test_values_and_the_arguments_of_a_program_are_not_translated(monkeypatch) -
     assert list(values["over"]) == ["-17.8,179.9", "Oslo", "Lima"]
 
 
+@pytest.mark.tokens
 def test_a_lifetime_is_the_same_as_a_number_and_as_a_duration(tmp_path: Path, capfd) -> None:
     def run(*words: str) -> str:
         PROGRAMS["meshd"].main(["operator", *words, "--json"], standalone_mode=False)

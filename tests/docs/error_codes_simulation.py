@@ -85,7 +85,7 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The run is longer than the simulated clock can represent.",
             "Shorten the run.",
         ),
-        "dask-missing": ("Dask is not installed.", "Run `pip install distributed`."),
+        "dask-missing": ("Dask is not installed.", "Run the install command in the message."),
         "dask-unreachable": ("No Dask scheduler responds at the address.", "Check the address."),
         "dask-no-workers": ("The Dask scheduler has no workers.", "Start some workers."),
         "dask-version": (
@@ -150,10 +150,13 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The study would have too many rows or variables.",
             "Reduce it as the message suggests.",
         ),
-        "pandas-missing": ("pandas is not installed.", "Run `pip install pandas`."),
+        "pandas-missing": ("pandas is not installed.", "Run the install command in the message."),
     },
     "Examples and demonstrations": {
-        "magika-missing": ("The example needs the magika package.", "Run `pip install magika`."),
+        "magika-missing": (
+            "The example needs the magika package.",
+            "Run the install command in the message.",
+        ),
         "links-missing": (
             "The demo's planned links did not come up in time.",
             "The computer is overloaded: try again.",

@@ -18,7 +18,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A script is not Python source, or its header (PEP 723) is invalid.",
             "Correct what the message names.",
         ),
-        "no-uv": ("uv, which resolves requirements, is not installed.", "Run `pip install uv`."),
+        "no-uv": (
+            "uv, which resolves requirements, is not installed.",
+            "Run the install command in the message.",
+        ),
         "file-too-large": ("A file exceeds its size limit.", "Split the file."),
         "bad-folder": (
             "A folder holds a link or a special file, or cannot be read, written or watched.",

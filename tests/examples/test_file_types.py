@@ -77,6 +77,6 @@ def test_labels_of_any_bytes_are_magikas(tmp_path: Path, files: list[list[bytes]
 def test_without_the_package_it_is_said_how_to_get_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "path", [])
     monkeypatch.delitem(sys.modules, "magika", raising=False)
-    with pytest.raises(MeshError, match="pip install magika") as missing:
+    with pytest.raises(MeshError, match=r"pip install (--python .+ )?magika$") as missing:
         file_types.load_file_types()
     assert missing.value.code == "magika-missing"

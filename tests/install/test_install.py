@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -206,17 +207,43 @@ def test_client_installs_alone_as_the_manual_says(sources: Path, tmp_path: Path)
 
 def test_without_a_suitable_python_uv_is_asked_for_one(tmp_path: Path) -> None:
     """Stand-ins: Pythons that fail the check of their version, and a uv without a network."""
-    python = '[ "$1" = --version ] && echo Python 3.14.0'
-    programs = {f"python3{minor}": python for minor in ("", ".11", ".12", ".13")}
+    python = '[ "$1" = --version ] && echo Python 3.15.0'
+    programs = {f"python3{minor}": python for minor in ("", ".11", ".12", ".13", ".14")}
     for name, script in (programs | {"uv": 'echo "uv $*"; exit 1'}).items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
     command = ["make", "install", "PREFIX=~/there"]
     environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path)}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
-    assert "Python 3.14.0: taking 3.13 through uv\nuv python install 3.13\n" in done.stdout
+    assert "Python 3.15.0: taking 3.13 through uv\nuv python install 3.13\n" in done.stdout
     assert "PYTHON=" in done.stderr and done.returncode
     assert (tmp_path / "there/bin").is_dir()
+
+
+@pytest.mark.parametrize(
+    ("on_path", "fetched", "taken"),
+    [("12 14", "13", "12"), ("14", "13", "13"), ("14", "", "14"), ("15", "", None)],
+)
+def test_python_3_14_is_the_last_resort(on_path, fetched, taken, tmp_path: Path) -> None:
+    """The stand-ins of Python pass only the check of their version, and uv may fetch one."""
+    scripts = dict.fromkeys(("python3", "python3.11", "python3.12", "python3.13"), "exit 1")
+    scripts["python3.14"] = "exit 1"
+    scripts["uv"] = f'[ "$2" = install ] || echo {tmp_path}/fetched' if fetched else "exit 1"
+    minors = {f"python3.{minor}": minor for minor in on_path.split()}
+    for name, minor in (minors | {"python3": on_path[-2:], "fetched": fetched}).items():
+        pretend = f"import sys; sys.version_info = (3, {minor}, 0);"
+        scripts[name] = (
+            f'case "$*" in --version) echo Python 3.{minor};; '
+            f'*version_info*) {sys.executable} -S -c "{pretend} ${{2#*;}}";; *) exit 1;; esac'
+        )
+    for name, script in scripts.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    command = ["sh", "meshd/install.sh", "editable", tmp_path / "env", "install.lock"]
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
+    assert re.findall(r"Making .* with Python 3.(\d+)", done.stdout) == ([taken] if taken else [])
+    assert ("tokens do not work" in done.stdout) == (taken == "14")
 
 
 def test_users_get_the_versions_that_the_tests_run_with() -> None:

@@ -41,6 +41,12 @@ CALLS_MAX = {
         "forwarded packet": 181,
         "idle minute": 17_900,
     },
+    (3, 14): {
+        "tiny shard": 1_795,
+        "tiny shard with input": 2_280,
+        "forwarded packet": 181,
+        "idle minute": 17_900,
+    },
 }
 """The bounds for each supported Python, which are about 3% above the counts."""
 

@@ -140,4 +140,4 @@ def test_the_field_has_meshd_and_names_who_is_missing_or_fails(meshsim: Callable
     table = results.load("runs/field").simulators
     assert (table.simulator.tolist(), table.same_share.tolist()) == (["meshd"], [1])
     summary = Path("runs/field/study.json").read_text()
-    assert "pip install satgenpy" in summary and "failed: boom" in summary
+    assert "a Python that has satgenpy" in summary and "failed: boom" in summary

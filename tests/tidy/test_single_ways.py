@@ -59,6 +59,7 @@ WAYS = {
     r"multiprocessing\.(get_context|Process|Pool)\(|ProcessPoolExecutor\(": dict.fromkeys(
         ("sim/fuzz/campaign.py", "sim/sweep/workers.py"), "with safe_path()"
     ),
+    r"(?<!`)pip install\b": {"meshd/base/distribution.py": "def install_command"},
     r'partition\("~"\)': {"meshd/scheduler/jobs/job_ids.py": ""},
     r"\b(V\d|JOBS_3) (not )?in (?!lacking)": dict.fromkeys(  # others ask Directory.supports
         ("protocols/features.py", "meshd/daemon/sky_rules.py"), ""

@@ -8,7 +8,6 @@ variation that is not removed here makes a shard run again, and never reuses a w
 from __future__ import annotations
 
 import dataclasses
-import inspect
 import io
 import marshal
 import pickle
@@ -25,6 +24,7 @@ import cloudpickle
 
 from meshd.apps.executor.pickling import CallPickler, Pickled, Reduced, pickled
 from meshd.apps.executor.worker import definitions
+from meshd.base.python_version import signature_of
 
 COLUMNAR_MEMBERS_MIN = 10_000
 """Number of members from which a set of uniform tuples is pickled by columns."""
@@ -208,7 +208,7 @@ def _has_varying_docstring(cls: type) -> bool:
     if not dataclasses.is_dataclass(cls) or not re.search(r" at 0x|\{", text):
         return False
     with suppress(TypeError, ValueError):  # The class has no signature.
-        return text == cls.__name__ + str(inspect.signature(cls)).replace(" -> None", "")
+        return text == cls.__name__ + str(signature_of(cls)).replace(" -> None", "")
     return False
 
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import ast
 import hashlib
-import inspect
 import sys
 import traceback
 from collections.abc import Callable, Iterator
@@ -24,6 +23,7 @@ from typing import Any, Literal, TypeGuard
 from meshd.base.escaping import for_terminal
 from meshd.base.intake.module_state import ModuleState
 from meshd.base.names import did_you_mean
+from meshd.base.python_version import signature_of
 from protocols.errors import InputError
 
 CODE = "bad-function"
@@ -157,7 +157,7 @@ class UserFunction:
 
     def _construct(self, kind: type, rng: Random) -> Any:
         with self.running("while an instance was made"):
-            if "rng" in inspect.signature(kind).parameters and _accepts(kind, rng=rng):
+            if "rng" in signature_of(kind).parameters and _accepts(kind, rng=rng):
                 return kind(rng=rng)
             if _accepts(kind):
                 return kind()
@@ -235,7 +235,7 @@ def _is_rule_class(found: object) -> TypeGuard[type]:
 
 def _accepts(function: Callable[..., Any], *arguments: object, **keywords: object) -> bool:
     try:
-        inspect.signature(function).bind(*arguments, **keywords)
+        signature_of(function).bind(*arguments, **keywords)
     except (TypeError, ValueError):
         return False
     return True

@@ -3,6 +3,9 @@
 A Biscuit token (https://www.biscuitsec.org) is signed with the operator's key. Any holder can
 attenuate it by adding restrictions, but nobody can remove one. It is a bearer token unless it is
 bound to a client's id.
+
+Without the Biscuit library, `grant`, `attenuate` and `Capability.read` raise "missing-package". No
+`Capability` can then exist, so every request that needs one is refused.
 """
 
 from __future__ import annotations
@@ -11,11 +14,12 @@ import hashlib
 import re
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from importlib import import_module
 from typing import Any, Literal, TypeAlias, get_args
 
-import biscuit_auth
 import msgspec
 
+from meshd.base.distribution import missing_package, missing_packages
 from meshd.base.names import base_characters
 from meshd.host.adapters.address import public_key_of
 from protocols.bounds import CAPABILITY_CHARS_MAX
@@ -65,19 +69,21 @@ _NO_WORK = 'operation("put") or starts_work(false)'
 _SUNLIT_SHAPE = "(outside the Earth's shadow)"
 """The text by which a capability refers to the region `sunlit`."""
 
-biscuits: Any = biscuit_auth
-"""The `biscuit_auth` module, typed as `Any` because its stubs describe a different version."""
+biscuits: Any = None if "biscuit-python" in missing_packages() else import_module("biscuit_auth")
+"""The `biscuit_auth` module, or None if it is not installed, as on Python 3.14."""
 
-_ALGORITHM = biscuits.Algorithm.Ed25519
-"""The signature algorithm of operator keys."""
+_FAULT_NAMES = (
+    "AuthorizationError",
+    "BiscuitValidationError",
+    "BiscuitSerializationError",
+    "BiscuitBlockError",
+    "BiscuitBuildError",
+    "DataLogError",
+)
+"""The names of the Biscuit library's own exceptions."""
 
 _FAULTS: tuple[type[Exception], ...] = (
-    biscuits.AuthorizationError,
-    biscuits.BiscuitValidationError,
-    biscuits.BiscuitSerializationError,
-    biscuits.BiscuitBlockError,
-    biscuits.BiscuitBuildError,
-    biscuits.DataLogError,
+    *(getattr(biscuits, name) for name in _FAULT_NAMES if biscuits),
     ValueError,
     OverflowError,
     TypeError,
@@ -146,6 +152,7 @@ def grant(
         InputError: "bad-bound" if a restriction cannot be enforced, or "usage" if the label or the
             user is malformed.
     """
+    _require_library()
     if label and (not _is_label(label) or _ID.fullmatch(base_characters(label))):
         form = (
             f"use up to {_LABEL_CHARS} letters, digits, spaces and . _ @ + - that do not form an id"
@@ -160,7 +167,7 @@ def grant(
     for predicate, value in facts:
         if value:
             builder.add_code(predicate + "({value});", {"value": value})
-    return _encoded(builder.build(biscuits.PrivateKey.from_bytes(seed, _ALGORITHM)))
+    return _encoded(builder.build(biscuits.PrivateKey.from_bytes(seed, biscuits.Algorithm.Ed25519)))
 
 
 def attenuate(token: str, operator: NodeId, bounds: CapabilityBounds) -> str:
@@ -170,6 +177,7 @@ def attenuate(token: str, operator: NodeId, bounds: CapabilityBounds) -> str:
         InputError: "bad-capability" if the token is malformed or was not signed by `operator`, or
             "bad-bound" if a restriction cannot be enforced.
     """
+    _require_library()
     try:
         known = biscuits.Biscuit.from_base64(token, _public(operator))
         rights = frozenset(_facts(known.block_source(0), "right"))
@@ -230,6 +238,7 @@ class Capability:
         if not token:
             message = "this request needs a capability (an access token) from an operator"
             raise MeshError("no-capability", message)
+        _require_library()
         for operator in operators:
             try:
                 biscuit = biscuits.Biscuit.from_base64(token, _public(operator))
@@ -285,6 +294,11 @@ class Capability:
             reasons = _explain(str(error), request, shards) or str(error)
             message = f"the capability does not allow this: {reasons}"
             raise MeshError("capability-refused", message) from None
+
+
+def _require_library() -> None:
+    if biscuits is None:
+        raise missing_package("biscuit-python")
 
 
 def _explain(failure: str, request: AccessRequest, shards: int) -> str:
@@ -354,7 +368,7 @@ def _encoded(biscuit: Any) -> str:
 
 
 def _public(operator: NodeId) -> Any:
-    return biscuits.PublicKey.from_bytes(public_key_of(operator), _ALGORITHM)
+    return biscuits.PublicKey.from_bytes(public_key_of(operator), biscuits.Algorithm.Ed25519)
 
 
 def _checks(bounds: CapabilityBounds, rights: frozenset[str]) -> tuple[str, dict[str, Any]]:

@@ -54,6 +54,7 @@ _STATUS: dict[str, int] = {
     "sandboxed": 403,
     "body-too-large": 413,
     "blob-too-large": 413,
+    "missing-package": 501,
     "time-out": 504,
     "watchers-full": 503,
     "book-full": 503,

@@ -6,10 +6,11 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterable
 from statistics import median
+from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from meshd.base.distribution import installed_version
+from meshd.base.distribution import installed_version, missing_packages
 from meshd.daemon.api.schema import (
     DaemonIdentity,
     DaemonStatus,
@@ -113,9 +114,7 @@ class NodesApi:
             kinds=list(node.config.work.kinds),
             sandbox=sandbox_status(context.sandbox),
             accepts_remote_jobs=context.config.accepts_remote_jobs,
-            running=self._count_runs(RunState.RUNNING),
-            queued=self._count_runs(RunState.QUEUED, RunState.FETCHING),
-            jobs=self._job_counts(),
+            **self._work_counts(),
             held_packets=len(node.forwarder.view()),
             blob_bytes=context.blobs.bytes_used,
             blob_bytes_max=context.blobs.bytes_max,
@@ -133,8 +132,16 @@ class NodesApi:
             nodes_behind=nodes_behind(context),
             versions_awaited=sorted(each.listed.number for each in node.sky.awaited()),
             node_problems=problem_groups(context),
+            missing_packages=list(missing_packages()),
             restored=self._restored,
         )
+
+    def _work_counts(self) -> dict[str, Any]:
+        return {
+            "running": self._count_runs(RunState.RUNNING),
+            "queued": self._count_runs(RunState.QUEUED, RunState.FETCHING),
+            "jobs": self._job_counts(),
+        }
 
     def _count_runs(self, *states: RunState) -> int:
         return sum(run.state in states for _, run in self._node.scheduler.runner.view())

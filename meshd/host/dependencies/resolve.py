@@ -20,6 +20,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from meshd.base.distribution import install_command
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.dependencies.index_settings import IndexSettings, index_settings
 from meshd.host.dependencies.wheels import file_digest, pack_wheel
@@ -254,7 +255,7 @@ def uv_program() -> str:
         return find_uv_bin()
     if program := shutil.which("uv"):
         return program
-    message = f"requirements need uv; install it: {sys.executable} -m pip install uv"
+    message = f"requirements need uv; install it: {install_command('uv')}"
     raise MeshError("no-uv", message)
 
 

@@ -18,8 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from backports import zstd
-
+from meshd.base.zstd import zstd
 from meshd.host.jobfiles.content import READ_BYTES, Content
 from protocols.errors import InputError
 

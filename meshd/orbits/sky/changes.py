@@ -11,10 +11,10 @@ from typing import Annotated, TypeAlias
 
 import msgspec
 import numpy as np
-from backports import zstd
 from msgspec import Meta
 
 from meshd.base.names import fold
+from meshd.base.zstd import zstd
 from meshd.orbits.sky.booked_passes import BookedPass
 from meshd.orbits.sky.elements import Elements, check_elements
 from meshd.orbits.sky.stations import GroundStation, check_station

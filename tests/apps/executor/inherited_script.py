@@ -144,7 +144,7 @@ def refusals(pool):
             "RawArray": multiprocessing.RawArray("i", 2),
             "Lock": multiprocessing.Lock(),
             "Queue": multiprocessing.Queue(),
-            "Manager": stack.enter_context(multiprocessing.Manager()).list(),
+            "Manager": stack.enter_context(multiprocessing.get_context("fork").Manager()).list(),
             "SharedMemory": memory,
             "context variable": tuning.USER,
         }

@@ -82,7 +82,9 @@ def runs(home: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]
             check=False,
         )
         assert run.returncode == 0, run.stderr
-        found[kind] = json.loads(run.stdout)
+        # The forked workers of Python 3.14 run their own exit handlers.
+        output = run.stdout.removeprefix("a worker's exit\n") if kind == "fork" else run.stdout
+        found[kind] = json.loads(output)
         found["warnings"] = run.stderr.splitlines()
     return found
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -112,3 +113,37 @@ def test_local_definitions_travel_and_change_nothing_in_the_caller(
         "True",
         "the class Model was redefined after the initializer had used it; open a new executor",
     ]
+
+
+DEFERRED_ANNOTATIONS = """
+import abc, dataclasses, functools, inspect, typing
+if typing.TYPE_CHECKING:
+    import absent
+class Shape(abc.ABC):
+    sides: int = 3
+    @functools.cache
+    def area(self, scale: int) -> float: return 1.5 * scale
+@dataclasses.dataclass
+class Row:
+    table: absent.Table
+    next: Row | None = None
+class Pair(typing.NamedTuple):
+    left: Shape
+class Options(typing.TypedDict):
+    size: int
+def work(row: absent.Row, *, step: int = 1) -> Row:
+    kinds = (Shape, Shape.area, Pair, Options)
+    hints = [sorted(typing.get_type_hints(each)) for each in kinds]
+    return Row((hints, Shape().area(2), list(inspect.signature(Shape.area).parameters)), row)
+with open_pool(None) as pool:
+    print(pool.submit(work, Row(1)).result())
+print(run_job(work, [Row(2)]))
+"""
+"""A script with annotations that only Python 3.14 accepts, since it evaluates them on demand."""
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14")
+def test_deferred_annotations_travel(home: Path, tmp_path: Path) -> None:
+    expected = printed(DEFERRED_ANNOTATIONS, tmp_path, None)
+    assert len(expected) == 2
+    assert printed(DEFERRED_ANNOTATIONS, tmp_path, home) == expected

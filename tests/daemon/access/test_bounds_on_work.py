@@ -18,7 +18,7 @@ from tests.host.adapters.client_harness import chunks
 
 fast_group = operator_meshes.fast_group
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.tokens]
 
 REFUSED = "capability-refused"
 

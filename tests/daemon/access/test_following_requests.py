@@ -13,7 +13,7 @@ from tests.daemon.conftest import until
 
 fast_group = operator_meshes.fast_group
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.tokens]
 
 AFTER = {"outputs_of": {"job": "first"}}
 

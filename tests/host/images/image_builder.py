@@ -15,7 +15,8 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from backports import zstd
+
+from meshd.base.zstd import zstd
 
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
 MTIME = 1_700_000_000

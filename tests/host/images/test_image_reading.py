@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from backports import zstd
 
+from meshd.base.zstd import zstd
 from meshd.host.images import sources
 from meshd.host.images.config import DOCUMENT_BYTES_MAX, parse_config
 from meshd.host.images.read import MANIFESTS_MAX, read_image

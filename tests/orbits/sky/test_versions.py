@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from backports import zstd
 
+from meshd.base.zstd import zstd
 from meshd.orbits.sky import Sky, sky_from_preset
 from meshd.orbits.sky.booked_passes import BookedPass
 from meshd.orbits.sky.changes import (

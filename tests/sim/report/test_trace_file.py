@@ -9,9 +9,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from backports import zstd
 from typer.testing import CliRunner
 
+from meshd.base.zstd import zstd
 from protocols.errors import InputError
 from sim.cli import app
 from sim.engine.trace import NAME_ENTRY, Trace

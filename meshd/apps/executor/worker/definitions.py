@@ -216,6 +216,15 @@ def finish_function(function: Any, state: tuple[Any, ...]) -> None:
     _add(function.__globals__, names)
 
 
+def make_annotate(values: dict[str, Any]) -> Any:
+    """Return an `__annotate__` function (PEP 649) for annotations that are already evaluated."""
+
+    def __annotate__(_format: int, /) -> dict[str, Any]:
+        return dict(values)
+
+    return __annotate__
+
+
 def make_cached(token: str, name: str, function: Any, parameters: dict[str, Any]) -> Any:
     """Return the `functools.lru_cache` of a function, which keeps its entries between calls."""
     return _define(token, name, functools.lru_cache(**parameters), function)

@@ -30,7 +30,7 @@ from typing import Any
 
 import cloudpickle
 
-from . import definitions
+from . import definitions, lazy_annotations
 from .frames import is_plain
 from .state import variables_of
 
@@ -49,7 +49,7 @@ _WRAPPER_PARTS = frozenset({"cache_parameters", "register", "dispatch", "registr
 _HEADER = ("__module__", "__slots__", "__orig_bases__")
 """The attributes that a class needs when it is created."""
 
-_NOT_SENT = frozenset({*_HEADER, "_abc_impl", "__slotnames__"})
+_NOT_SENT = frozenset({*_HEADER, *lazy_annotations.CLASS_PARTS, "_abc_impl", "__slotnames__"})
 """The attributes of a class that are not assigned after its creation."""
 
 _LABELS = ("__name__", "__qualname__", "__module__", "__doc__", "__annotations__")
@@ -180,6 +180,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return {}
 
     def _reduce_callable(self, function: Any) -> Any:
+        if lazy_annotations.IS_LAZY and getattr(function, "__name__", "") == "__annotate__":
+            return definitions.make_annotate, (lazy_annotations.values_of(function),)
         if getattr(function, "__globals__", None) is vars(definitions):
             return pkgutil.resolve_name, (f"{self._package}.definitions:{function.__name__}",)
         if _is_importable(function):
@@ -192,7 +194,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return self._reduce_function(function, name)
 
     def _reduce_function(self, function: FunctionType, name: str) -> Any:
-        reduced = super().reducer_override(function)
+        reduced = super().reducer_override(lazy_annotations.with_annotations(function))
         if reduced is NotImplemented:
             return reduced
         build, (code, names, *_), (_, slots), *rest = reduced
@@ -295,6 +297,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
                 methods[name] = value
             else:
                 data[name] = value
+        if lazy_annotations.IS_LAZY and (annotated := lazy_annotations.annotations_of(cls)):
+            methods["__annotations__"] = annotated
         return methods, data
 
     def _begin_methods(self, methods: _Methods) -> Any:
@@ -368,6 +372,14 @@ def _reduce_new_type(_: ScriptPickler, new_type: Any) -> Any:
     return typing.NewType, (new_type.__name__, new_type.__supertype__), vars(new_type)
 
 
+def _reduce_forward_reference(_: ScriptPickler, reference: Any) -> Any:
+    """Reduce a `typing.ForwardRef` to its text, without the namespaces that it has captured."""
+    if not lazy_annotations.IS_LAZY:
+        return NotImplemented
+    options = {"module": reference.__forward_module__, "is_class": reference.__forward_is_class__}
+    return functools.partial(typing.ForwardRef, **options), (reference.__forward_arg__,)
+
+
 _REDUCERS: dict[int, Callable[[ScriptPickler, Any], Any]] = {
     id(_Methods): ScriptPickler._begin_methods,
     id(_EndOfMethods): ScriptPickler._end_methods,
@@ -375,6 +387,7 @@ _REDUCERS: dict[int, Callable[[ScriptPickler, Any], Any]] = {
     id(functools.cached_property): _reduce_descriptor,
     id(functools.singledispatchmethod): _reduce_descriptor,
     id(typing.NewType): _reduce_new_type,
+    id(typing.ForwardRef): _reduce_forward_reference,
     id(type(dataclasses.MISSING)): lambda *_: (getattr, (dataclasses, "MISSING")),
 }
 """The reducers of other objects, by the id of their type."""

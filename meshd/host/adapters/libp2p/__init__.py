@@ -16,4 +16,9 @@ Read `links.py` first. `docs/design/libp2p.md` lists the library's features that
 | `connection_limits.py` | closes idle and excess connections                             |
 | `client_requests.py`   | serves job and blob requests from clients that are not nodes   |
 | `slim_import.py`       | imports the library without its unused dependencies            |
+| `absent_packages.py`   | imports the library without the packages that are missing      |
 """
+
+from meshd.host.adapters.libp2p.absent_packages import allow_absent_packages
+
+allow_absent_packages()
