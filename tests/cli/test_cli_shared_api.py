@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
@@ -12,6 +11,7 @@ import pytest
 
 from tests.cli.conftest import meshd
 from tests.cli.refused_commands import assert_refused
+from tests.free_ports import free_port
 
 pytestmark = pytest.mark.long
 
@@ -33,8 +33,7 @@ def acme(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def shared(tmp_path_factory: pytest.TempPathFactory, acme: Path) -> Iterator[str]:
     """Start a daemon certified by the operator acme, and yield the TCP address of its API."""
     home = tmp_path_factory.mktemp("homes") / "erin"
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    address = f"127.0.0.1:{free_port()}"
     trust = ("--trust", str(acme / "operator.toml"))
     refused = meshd("up", *trust, home=home)  # it has a key now, and no certificate
     node = refused.err.partition("meshd operator sign ")[2].split()[0]

@@ -24,6 +24,7 @@ from protocols.errors import MeshError
 from tests import patience
 from tests.cli.conftest import MESHD, WITHIN_S, Homes, meshd
 from tests.cli.refused_commands import assert_refused
+from tests.free_ports import free_port
 
 
 def api_client(home: Path) -> httpx.Client:
@@ -125,8 +126,7 @@ def running(home: Path, *flags: str, **variables: str) -> Iterator[subprocess.Po
 
 @pytest.mark.long
 def test_the_tcp_port_for_metrics_serves_nothing_else(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = free_port()
     run = meshd("up", "-d", "--metrics", f"127.0.0.1:{port}", home=tmp_path)
     assert run.code == 0, run
     try:

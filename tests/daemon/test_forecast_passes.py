@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -28,6 +27,7 @@ from tests import patience
 from tests.daemon.conftest import until
 from tests.daemon.daemon_jobs import can_place_on, completed, submit
 from tests.daemon.daemon_peers import peers
+from tests.free_ports import free_port
 
 pytestmark = pytest.mark.long
 
@@ -70,8 +70,7 @@ class Gate:
     async def settings(self) -> dict[str, tuple[str]]:
         """Start a proxy, and return the settings of a daemon that is reached only through it."""
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = free_port()
         self._nursery.start_soon(trio.serve_listeners, partial(self._carry, port), [listener])
         public = listener.socket.getsockname()[1]
         return {"listen": (f"127.0.0.1:{port}",), "announce": (f"127.0.0.1:{public}",)}

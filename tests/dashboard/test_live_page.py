@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 import re
-import socket
 from collections.abc import Callable
 from pathlib import Path
 
@@ -29,6 +28,7 @@ from tests.dashboard.browser import (
     visit,
     wait,
 )
+from tests.free_ports import free_port
 
 pytestmark = pytest.mark.long
 
@@ -228,8 +228,7 @@ def test_a_read_capability_shows_a_daemon_elsewhere(browser: Browser, tmp_path: 
         ).code
         == 0
     )
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        api = f"127.0.0.1:{free.getsockname()[1]}"
+    api = f"127.0.0.1:{free_port()}"
     with daemon(home, "--trust", f"{operator[1]}/operator.toml", "--api", api):
         for right, forms in (("read", 0), ("manage", 1)):
             capability = meshd("operator", "admit", right, *operator).out.strip()

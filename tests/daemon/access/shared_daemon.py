@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from contextlib import asynccontextmanager
 
 import httpx
@@ -16,6 +15,7 @@ from meshd.host.adapters.identity import Identity
 from protocols.record import sign
 from protocols.types import HOUR
 from tests.daemon.operator_meshes import member, operator
+from tests.free_ports import free_port
 from tests.patience import HUNG_S
 
 SLEEP = {"name": "j", "kind": "command", "shards": [{"command": ["sleep", "60"]}]}
@@ -36,8 +36,7 @@ class SharedDaemon:
         self.theirs = operator(group, "theirs", "B-*")
 
     async def start(self, **config) -> SharedDaemon:
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.address = f"127.0.0.1:{free.getsockname()[1]}"
+        self.address = f"127.0.0.1:{free_port()}"
         config |= {"api": self.address, "accept_jobs": "yes", "allow_command": True}
         config.setdefault("slots", 1)
         self.daemon = await member(self.group, "a", self.ours, self.theirs, **config)
