@@ -157,3 +157,19 @@ def test_a_reader_that_has_left_gets_no_message():
             [*MESHD, "version"], stdout=pipe, stderr=subprocess.PIPE, check=False
         )
     assert (ended.returncode, ended.stderr) == (1, b"")
+
+
+@pytest.mark.long
+def test_ctrl_c_keeps_its_status_although_the_reader_leaves_too():
+    source = """
+import sys
+from meshd.host.adapters.standard_output import checked_stdout
+with checked_stdout(1):
+    sys.stdout.write("still in the buffer")
+    sys.exit(130)
+"""
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "wb") as pipe:
+        ended = subprocess.run([sys.executable, "-c", source], stdout=pipe, check=False)
+    assert ended.returncode == 130

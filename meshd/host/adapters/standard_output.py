@@ -15,44 +15,58 @@ from meshd.host.adapters.terminal import print_notice
 def checked_stdout(status: int) -> Iterator[None]:
     """Exit with `status` and the cause if any of the block's output could not be written.
 
-    If a reader has closed its pipe, it has had enough: the status is 1, and there is no message.
+    A reader that has closed its pipe has had enough, so there is no message. The status is then 1,
+    unless the block exits with a failure of its own, as it does after Ctrl-C.
     """
     before = sys.stdout
     if before is not sys.__stdout__ or not isinstance(before, io.TextIOWrapper):
         yield
         return
     before.flush()
-    raw = _WatchedFile(before.fileno(), "w", closefd=False)
-    is_prompt = before.line_buffering or before.write_through
     # Without a buffer, as under `python -u`, a partial write would pass for a whole one.
-    watched = io.TextIOWrapper(
-        io.BufferedWriter(raw), before.encoding, before.errors, "\n", is_prompt
-    )
+    buffer = _WatchedBuffer(io.FileIO(before.fileno(), "w", closefd=False))
+    is_prompt = before.line_buffering or before.write_through
+    watched = io.TextIOWrapper(buffer, before.encoding, before.errors, "\n", is_prompt)
     sys.stdout = watched
+    own_status: int | str | None = None
     try:
         yield
+    except SystemExit as ending:
+        own_status = ending.code
+        raise
     finally:
         with suppress(OSError, ValueError):
             watched.flush()
         sys.stdout = before
-        if raw.error is not None:
-            raw.close()  # This discards the buffer, which Python would try to flush again.
-            if isinstance(raw.error, BrokenPipeError):
-                sys.exit(1)
-            message = f"cannot write standard output: {raw.error.strerror}"
+        if buffer.error is not None:
+            buffer.raw.close()  # This discards the buffer, which Python would try to flush again.
+            if isinstance(buffer.error, BrokenPipeError):
+                sys.exit(own_status or 1)
+            message = f"cannot write standard output: {buffer.error.strerror}"
             with suppress(OSError):  # Standard error may be on the same disk.
                 print_notice(f"{message} [unwritable-file]")
             sys.exit(status)
 
 
-class _WatchedFile(io.FileIO):
-    """An open file that remembers why a write has failed."""
+class _WatchedBuffer(io.BufferedWriter):
+    """A buffer that remembers why a write has failed.
+
+    The raw file must not be watched instead. Ctrl-C could end a Python method of that file just
+    after its write, and the buffer would then send the same bytes again.
+    """
 
     error: OSError | None = None
 
     def write(self, data: Any, /) -> int:
         try:
             return super().write(data)
+        except OSError as error:
+            self.error = error
+            raise
+
+    def flush(self) -> None:
+        try:
+            super().flush()
         except OSError as error:
             self.error = error
             raise
