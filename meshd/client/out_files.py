@@ -10,7 +10,7 @@ from meshd.base.names import some_names
 from meshd.client.connection import Client
 from meshd.host.adapters.atomic_file import unwritable_error
 from meshd.host.adapters.folder_archive import unpack
-from meshd.host.adapters.output_file import overwrite
+from meshd.host.adapters.output_file import check_writable, overwrite
 from meshd.host.adapters.scratch_folder import scratch_folder
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import MeshError
@@ -63,13 +63,19 @@ def save_archive(client: Client, cid: str, target: Path) -> list[Path]:
         archive.writelines(client.blob_chunks(cid))
         archive.seek(0)
         entries = unpack(archive, unpacked, BLOB_BYTES_MAX)
+        for path in filter(_is_plain_file, (target / entry.path for entry in entries)):
+            check_writable(path)
         for entry in entries:
             path = target / entry.path
             (path if entry.is_folder else path.parent).mkdir(parents=True, exist_ok=True)
             if entry.is_folder:
                 continue
-            if path.is_file() and not path.is_symlink():
+            if _is_plain_file(path):
                 overwrite(unpacked / entry.path, path)
             else:
                 (unpacked / entry.path).replace(path)
     return [target / entry.path for entry in entries if not entry.is_folder]
+
+
+def _is_plain_file(path: Path) -> bool:
+    return path.is_file() and not path.is_symlink()

@@ -62,6 +62,17 @@ def test_files_with_any_name_and_size_come_back(home: Path, tmp_path: Path) -> N
     assert blocked.code and "cannot write" in blocked.err
 
 
+def test_a_protected_file_stops_the_download_of_its_shard(home: Path, tmp_path: Path, monkeypatch):
+    Mesh(home).run(Job(command=["sh", "-c", "echo new | tee out/a out/b"]), "protected")
+    first, protected = sorted(Mesh(home).outputs("protected", tmp_path))
+    for path in (first, protected):
+        path.write_text("edited")
+    monkeypatch.setattr("os.access", lambda path, mode: path != protected)  # Root may write all.
+    with pytest.raises(MeshError, match="shard-0000/b: Permission denied"):
+        Mesh(home).outputs("protected", tmp_path)
+    assert contents(tmp_path) == {"shard-0000/a": b"edited", "shard-0000/b": b"edited"}
+
+
 def test_both_clients_download_the_files_of_a_module(home: Path, tmp_path: Path) -> None:
     (tmp_path / "writer.wasm").write_bytes(wat2wasm(WRITER))
     Mesh(home).run(Job(kind="wasm", model="writer.wasm"), "module", tmp_path)

@@ -22,6 +22,9 @@ from meshd.host.adapters.scratch_folder import removed_on_signal
 _DESCRIPTOR = re.compile(r"/(?:dev|proc/self|proc/(?P<pid>\d+))/fd/(?P<number>\d{1,9})")
 """The name of an open file, such as the one that a shell passes for `>(command)`."""
 
+_STDOUT = 1
+"""The descriptor of standard output."""
+
 _LINKS_MAX = 40
 """Maximum number of symbolic links that a path may lead through, as on Linux."""
 
@@ -73,6 +76,23 @@ def is_stream(path: Path) -> bool:
     return False
 
 
+def names_stdout(path: Path) -> bool:
+    """Return whether a path names the standard output of this process, as /dev/stdout does."""
+    with suppress(OSError):
+        return _descriptor_of(path.expanduser()) == _STDOUT
+    return False
+
+
+def check_writable(path: Path) -> None:
+    """Refuse an existing file that its mode protects, although a rename could replace it.
+
+    Raises:
+        PermissionError: This user may not write the file.
+    """
+    if not os.access(path, os.W_OK):
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+
+
 def overwrite(draft: Path, path: Path) -> None:
     """Give an existing file the content of a draft, which is renamed if nothing else changes.
 
@@ -94,8 +114,7 @@ def overwrite(draft: Path, path: Path) -> None:
 @contextmanager
 def _rewriting(path: Path) -> Iterator[BinaryIO]:
     """Open a private draft of an existing file. It is in TMPDIR if the file's folder is closed."""
-    if not os.access(path, os.W_OK):
-        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+    check_writable(path)
     folder = path.parent if os.access(path.parent, os.W_OK) else Path(tempfile.gettempdir())
     with removed_on_signal(draft_of(folder / path.name)) as draft:
         try:
