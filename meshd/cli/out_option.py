@@ -11,15 +11,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 
+from meshd.host.adapters.output_file import names_stdout
 from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import print_bytes
 from protocols.errors import InputError
 
 CHUNK_BYTES = 1 << 20
 """Number of bytes that are copied to standard output at a time."""
-
-_STDOUT_NAMES = ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
-"""The paths of standard output."""
 
 
 def is_stdout(out: str | None, *, json: bool = False, binary: bool = False) -> bool:
@@ -30,8 +28,9 @@ def is_stdout(out: str | None, *, json: bool = False, binary: bool = False) -> b
             a terminal.
     """
     if out != "-":
-        # Under these names too, a command's report must not be mixed with redirected data.
-        return out in _STDOUT_NAMES and not json and not sys.stdout.isatty()
+        # Under its other names too, a command's report must not be mixed with redirected data.
+        is_named = out is not None and names_stdout(Path(out))
+        return is_named and not json and not sys.stdout.isatty()
     if json:
         raise InputError("usage", "-o - and --json both write to stdout; omit one, or give -o FILE")
     if binary and sys.stdout.isatty():
