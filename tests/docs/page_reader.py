@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import socket
 import subprocess
 import sys
 from contextlib import suppress
@@ -25,6 +24,7 @@ import psutil
 from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
 from tests import patience
 from tests.docs.blocks import Block, Step
+from tests.free_ports import free_port
 
 ERROR = re.compile(r"^meshd: (warning:)?.* (\[[a-z-]+\])$", re.MULTILINE)
 EXACT = re.compile(
@@ -67,7 +67,7 @@ def faults_of(blocks: list[Block], folder: Path, commands: Path = COMMANDS) -> l
             script.append(shell_line(step, out))
             steps.append((step, out))
     text = re.sub(r"/tmp/mesh\b", str(folder / "mesh"), "\n".join(script))
-    text = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: free_port(port[0]), text)
+    text = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: port_instead_of(port[0]), text)
     try:
         run_shell(text, folder, commands)
     finally:
@@ -155,6 +155,6 @@ def end_processes(home: Path) -> list[str]:
 
 
 @cache
-def free_port(instead_of: str) -> str:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return str(server.getsockname()[1])
+def port_instead_of(written: str) -> str:
+    """Return a free port, which is the same each time that the manual names `written`."""
+    return str(free_port())

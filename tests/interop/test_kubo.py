@@ -13,6 +13,7 @@ import trio
 from meshd.host.adapters.libp2p.client_requests import ClientRequests
 from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get, Kept, Status
 from protocols.types import JobId
+from tests.free_ports import free_port
 from tests.host.adapters.client_harness import DATA, NAME, RUNNING, FakeService, chunks, framed
 from tests.host.adapters.libp2p_hosts import running_hosts
 from tests.interop.kubo_daemon import running_kubo
@@ -46,9 +47,7 @@ async def test_kubo_identifies_pings_and_asks_a_host(kubo: dict[str, str]) -> No
             (JOB_PROTOCOL, [Status(JobId("j"))], [RUNNING]),
         ):
             assert protocol in identified["Protocols"]
-            with trio.socket.socket() as probe:  # kubo refuses to forward port 0.
-                await probe.bind(("127.0.0.1", 0))
-                port = probe.getsockname()[1]
+            port = free_port()  # kubo refuses to forward port 0.
             local = f"/ip4/127.0.0.1/tcp/{port}"
             await ipfs("p2p", "forward", "--allow-custom-protocol", protocol, local, address)
             async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
