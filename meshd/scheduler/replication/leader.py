@@ -133,6 +133,12 @@ class LeaderState:
             if progress.matched >= progress.sent:
                 progress.next_send_at = now
 
+    def forget_replies(self, now: Instant) -> None:
+        """Count no follower as a holder of any state until it has answered a new append."""
+        for progress in self.followers.values():
+            progress.matched = NO_STATE
+            progress.next_send_at = now
+
     def on_reply(self, source: NodeId, reply: AppendReply, state: HardState, now: Instant) -> None:
         """Update a follower's progress from its reply, and schedule the next append to it."""
         progress = self.followers[source]

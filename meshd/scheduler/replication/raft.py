@@ -291,6 +291,8 @@ class RaftNode:
         output = RaftOutput()
         new = {key: value for key, value in rows.items() if key not in self.rows}
         replaced = {key: value for key, value in rows.items() if is_replaceable(key)}
+        if self._leader and END_KEY in new.keys() - self._pending.keys() and not self.has_blobs:
+            self._leader.forget_replies(now)  # They may be older than a rollback: see `_advance`.
         self._pending = new | self._pending | replaced
         self._advance(output, now)
         return output

@@ -7,7 +7,7 @@ import pytest
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS
 from meshd.scheduler.replication.state import END_KEY
-from protocols.guard import RequestVote, VoteReply
+from protocols.guard import AppendReply, RequestVote, VoteReply
 from protocols.types import MINUTE, SECOND, NodeId
 from tests.scheduler.replication.raft_cluster import JOB, RaftCluster
 from tests.scheduler.replication.raft_jobs import finish_job, propose, replicated_cluster
@@ -194,8 +194,11 @@ def test_followers_give_no_grace_to_a_leader_that_asks_for_votes() -> None:
     assert "shard 1" in cluster.raft_of("a").rows
 
 
+@pytest.mark.parametrize("has_late_reply", [True, False])
 @pytest.mark.parametrize("has_completed", [True, False])
-def test_a_restarted_leader_without_files_fails_only_an_unfinished_job(has_completed: bool) -> None:
+def test_a_restarted_leader_without_files_fails_only_an_unfinished_job(
+    has_completed: bool, has_late_reply: bool
+) -> None:
     cluster = replicated_cluster()
     propose(cluster, "a", "shard 1")
     cluster.run(5)
@@ -210,6 +213,9 @@ def test_a_restarted_leader_without_files_fails_only_an_unfinished_job(has_compl
     leader = cluster.start("a")
     leader.restore(state, rows, cluster.now)
     leader.has_blobs = False
+    if has_late_reply:  # A relay has held it since before the job's end.
+        late = AppendReply(leader.job, state.term, *state.held, state.settled, True, False)
+        leader.on_message(NodeId("b"), late, cluster.now)
     assert not leader.propose({END_KEY: b"failed"}, cluster.now).rows
     cluster.run(30)
     assert [cluster.raft_of(node).rows[END_KEY] for node in "abc"] == [end] * 3
