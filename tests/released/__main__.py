@@ -9,6 +9,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import combinations
 from pathlib import Path
 
@@ -17,6 +18,7 @@ import trio
 from meshd.base.distribution import installed_version
 from meshd.cli import app as meshd
 from meshd.client import Job, Mesh
+from meshd.client.connection import Client
 from meshd.client.local_mesh import local_folder, node_homes
 from meshd.examples import DIGITS
 from meshd.host.adapters.laboratory_folder import LABORATORY
@@ -26,6 +28,7 @@ from sim.drivers.clocks import SimClock
 from sim.scenario.files import EXPERIMENTS
 from tests.cli.ledger_program import LEDGER
 from tests.docs.blocks import BLOCKS
+from tests.patience import HUNG_S, until
 from tests.released.refusals import record_refusals
 from tests.released.surface import surface
 from tests.sim.recorded_mesh import record_mesh
@@ -42,6 +45,22 @@ OWN_TOPOLOGY = (
     *("--from", "2026-01-01T00:00:00Z", "--for", "10m"),
 )
 """The command that predicts contacts with the link policy of the manual."""
+
+DIARY = """
+import os
+import sys
+
+
+def keep(client):
+    if "BROKEN" in os.environ:
+        sys.exit("this version is broken")
+    diary = client.folder / "diary"
+    diary.touch()
+    for letter in client.receive("diary"):
+        diary.write_bytes(diary.read_bytes() + letter.body)
+        client.send(letter.name, diary.read_bytes(), port="pages")
+"""
+"""A resident program that adds each letter to a file in its folder, and answers with that file."""
 
 
 def write(folder: Path) -> None:
@@ -61,6 +80,7 @@ def write(folder: Path) -> None:
     write_home(folder / "home")
     write_pipeline_home(folder / "pipeline-home")
     write_closed_home(folder / "closed-home")
+    write_resident_home(folder / "resident-home")
     write_local_mesh(folder / "local-mesh")
     write_own_algorithms(folder / "own-algorithms")
     (folder / "experiments").mkdir()
@@ -106,6 +126,32 @@ def write_pipeline_home(target: Path) -> None:
         mesh.run(Job(command=["tr", "a-z", "A-Z"], outputs_of="cut"), "shout")
 
 
+def write_resident_home(target: Path) -> None:
+    """Write a home whose resident program has data in its folder, and has rejected an update."""
+    with daemon_frozen_into(target) as home, tempfile.TemporaryDirectory() as source:
+        Path(source, "diary.py").write_text(DIARY)
+        mesh = Mesh(home)
+        start = partial(mesh.start_resident, on=["frozen"])
+        for deploy, env, status in (
+            (start, {}, "running"),
+            (mesh.update_resident, {"BROKEN": "1"}, "rolled-back"),
+        ):
+            options = {"files": ["diary.py"], "folder": Path(source), "healthy_after_s": 10}
+            deploy("diary", "diary:keep", env=env, **options)
+            until(lambda status=status: mesh.resident("diary")["status"] == status, HUNG_S)
+        add_to_diary(mesh, b"before")
+        # A letter is deleted only when its reader asks for the next one.
+        until(lambda: not Client(home).get("/v1/letters"), HUNG_S)
+
+
+def add_to_diary(mesh: Mesh, text: bytes) -> bytes:
+    """Send a letter to the program `DIARY`, and return its answer."""
+    mesh.send("frozen", text, port="diary")
+    answer = next(mesh.receive("pages", wait_s=HUNG_S))
+    mesh.take(answer)
+    return answer.body
+
+
 def write_closed_home(target: Path) -> None:
     """Write a home that knows of a revoked certificate.
 
@@ -131,17 +177,21 @@ def write_closed_home(target: Path) -> None:
 
 
 def write_local_mesh(target: Path) -> None:
-    """Write a stopped local mesh with a slowed link and two services with guardians.
+    """Write a stopped local mesh with a slowed link and three services with guardians.
 
+    One of them takes turns only for requests, and a fourth service has been removed.
     Its links are disconnected, so that a copy does not dial ports that others may have by then.
     """
     with tempfile.TemporaryDirectory() as scratch:
         home = Path(scratch)
         command("local", "up", "3", "--topology", "ring", home=home)
         try:
-            options = ("--region", "everywhere", "--guardians", "3", "--interval", "10m")
-            command("service", "run", "ledger", *options, "--", *LEDGER, home=home)
-            command("service", "ask", "ledger", "before", "--id", "first", home=home)
+            options = ("--region", "everywhere", "--guardians", "3", "--interval")
+            for name, interval in (("ledger", "10m"), ("idle", "never"), ("removed", "never")):
+                command("service", "run", name, *options, interval, "--", *LEDGER, home=home)
+                command("service", "ask", name, "before", "--id", "first", home=home)
+            command("service", "stop", "removed", home=home)
+            command("service", "rm", "removed", home=home)
             run_counter(Mesh(node_homes(local_folder(home))[0]))
             command("local", "slow", "node-1", "node-2", "--delay", "5ms", home=home)
             for earlier, later in combinations(node_homes(local_folder(home)), 2):

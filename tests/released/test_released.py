@@ -27,7 +27,7 @@ from sim.report.run_folder import read_run
 from sim.world import World
 from tests.cli.conftest import WITHIN_S, up
 from tests.cli.conftest import meshd as command
-from tests.released.__main__ import OWN_TOPOLOGY
+from tests.released.__main__ import OWN_TOPOLOGY, add_to_diary
 from tests.released.python_names import frozen_names
 from tests.released.surface import surface
 
@@ -180,6 +180,21 @@ def test_a_stored_pipeline_can_be_followed_and_reused(frozen: Path, tmp_path: Pa
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("frozen", stored("resident-home"))
+def test_a_stored_resident_program_starts_its_proven_version(frozen: Path, tmp_path: Path):
+    home = thaw(frozen, tmp_path / "home")
+    up(home)
+    try:
+        mesh = Mesh(home)
+        assert add_to_diary(mesh, b" after") == b"before after"
+        summary = mesh.resident("diary")
+        (node,) = summary["nodes"]
+        assert (summary["version"], node["version"], node["state"]) == (2, 1, "rolled-back")
+    finally:
+        command("down", home=home)
+
+
+@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("frozen", stored("closed-home"))
 def test_a_stored_revocation_outlasts_the_restore_of_a_stored_backup(frozen: Path, tmp_path: Path):
@@ -211,6 +226,9 @@ def test_a_stored_local_mesh_keeps_its_fault_and_its_service(frozen: Path, tmp_p
         assert mesh.ask_service("ledger", "after", wait_s=WITHIN_S)["text"] == "before\nafter\n"
         if frozen.parent.name != "0.7.0":
             check_counter(mesh)
+        if frozen.parent.name not in ("0.7.0", "0.8.0"):
+            assert mesh.ask_service("idle", "after", wait_s=WITHIN_S)["text"] == "before\nafter\n"
+            assert sorted(each["name"] for each in mesh.services()) == ["counter", "idle", "ledger"]
     finally:
         command("local", "down", home=tmp_path)
 
