@@ -56,6 +56,7 @@ from meshd.scheduler.services.service import (
 from meshd.scheduler.services.trials import ControlTrial, TurnFailure, UpdateTrial
 from meshd.scheduler.services.turn_hosts import TurnHosts, turn_end
 from protocols.bounds import DEADLINE_S_MAX, TEXT_MAX
+from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, PlacementSpec
 from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId
@@ -200,7 +201,7 @@ class TurnDriver(ABC, Generic[Driven]):
             return self._on_job_failed(service, view.row.code if view else "unknown-job", now)
         answers = last_run(self._scheduler.catalogue.led.get(job)).answers
         count = _request_count(service, view)
-        failure = self._check_answers(service, answers, count)
+        failure = self._check_answers(service, answers, count) or self._check_state(service, job)
         self._on_job_ended(service, failure, now)
         if service.is_trying_update:
             return self._end_update(service, failure, now)
@@ -228,6 +229,23 @@ class TurnDriver(ABC, Generic[Driven]):
             )
         fault = self._answers_fault(service) if answers else ""
         return TurnFailure("answers-unsupported", fault) if fault else None
+
+    def _check_state(self, service: Driven, job: JobId) -> TurnFailure | None:
+        """Return the failure of an update whose program would erase the state, or None.
+
+        The state of a service that writes no answers may be just its last answer, which can go.
+        """
+        row = service.row
+        if not (service.is_trying_update and row.writes_answers):
+            return None
+        empty = cid_of(b"")
+        if row.state in (None, empty) or self._scheduler.sink.result(job, 0) != empty:
+            return None
+        return TurnFailure(
+            "bad-service",
+            "the new program wrote nothing to standard output, so its first turn would erase the "
+            "state; it must write the state in every turn, also in one without requests",
+        )
 
     def _complete(
         self,

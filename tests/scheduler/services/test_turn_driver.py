@@ -60,6 +60,10 @@ class Bank:
             turn = TurnOutput(
                 lines.encode() if shard.command[1:] and host not in self.old else None, "ran"
             )
+            if shard.command[0] == "blank":
+                return replace(
+                    workers._stored(shard, took_ns, b"", workers._read(shard)), turn=turn
+                )
             return replace(result(workers, shard, took_ns, code), turn=turn)
 
         patch.setattr(ModelledWorkers, "run", hanging)
@@ -226,6 +230,20 @@ def test_an_update_needs_a_good_trial_and_keeps_the_state_but_no_old_blob(bank):
     assert (service.row.state, service.row.turn, service.row.version) == (before.state, 1, 1)
     assert bank.ask("x", wait_s=60) == [b"x"]
     assert set(bank.world.host("a").blobs.cids()) == {service.row.state, service.row.spec.model}
+
+
+@pytest.mark.parametrize(
+    ("word", "requests", "code"),
+    [("bank", ["x"], "bad-service"), ("bank", [], ""), ("blank", ["x"], "")],
+    ids=["a state beside answers", "no answers", "an empty state"],
+)
+def test_an_update_may_not_erase_a_state_that_is_more_than_an_answer(bank, word, requests, code):
+    service = bank.start("a", word=word)
+    bank.ask(*requests)
+    bank.update("blank")
+    bank.ask()
+    assert service.outcomes["blank"].code == code
+    assert [each.code for each in service.log if each.kind == "update"] == [code]
 
 
 def test_an_update_waits_for_a_long_turn_but_not_for_a_busy_node(bank):
