@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.intake.documents import ParsedDocument
+from meshd.base.python_version import python_version
 from meshd.base.service_arguments import parse_interval
 from meshd.base.units import parse_seconds
 from meshd.cli.blob import content_of
@@ -35,6 +36,7 @@ from meshd.client.connection import Client
 from meshd.client.services import request_service, request_update, upload_turn
 from meshd.host.adapters.region_files import read_outline
 from meshd.host.adapters.terminal import print_warning, working
+from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.service_settings import SETTINGS
 from protocols.bounds import BLOB_BYTES_MAX, WORK_S_MAX
@@ -128,6 +130,14 @@ Reset = Annotated[
         "repeated.",
     ),
 ]
+Packages = Annotated[
+    Texts,
+    typer.Option(
+        "--with",
+        help="Python requirement, or the path of a wheel, for a command that starts with `python`. "
+        "Can be repeated.",
+    ),
+]
 UpdateTimeout = Annotated[
     str,
     typer.Option("--timeout", help="Maximum time to wait for the trial turn and the update."),
@@ -185,6 +195,7 @@ def run(
     every: Interval = "10s",
     state: State = None,
     program: ProgramOptions,
+    packages: Packages = None,
     turn: TurnOptions,
     container: ContainerOptions,
     home: Home = None,
@@ -203,7 +214,7 @@ def run(
     every_s = parse_interval(every)
     keys = _keys(command, program, turn, container)
     with naming_options(keys | {"name": name}, SERVICE_OPTION_OF_KEY):
-        spec = _upload(client, name, keys)
+        spec = _upload(client, name, keys, packages)
         with (
             content_of(state, BLOB_BYTES_MAX) if state else nullcontext() as first,
             working(f"starting {name}"),
@@ -222,6 +233,7 @@ def update(
     every: NewInterval = None,
     state: RefusedState = None,
     program: ProgramOptions,
+    packages: Packages = None,
     turn: TurnOptions,
     container: ContainerOptions,
     reset: Reset = None,
@@ -231,9 +243,10 @@ def update(
 ) -> None:
     """Replace a service's program, and keep its state and ids.
 
-    Give the whole program again: its command, files, and image or module. Variables, limits and
-    nodes stay as they were unless you give or --reset them, whatever defaults are listed below. The
-    update takes effect between two turns, and is refused if the new program fails a trial turn.
+    Give the whole program again: its command, files, requirements, and image or module. Variables,
+    limits and nodes stay as they were unless you give or --reset them, whatever defaults are listed
+    below. The update takes effect between two turns, and is refused if the new program fails a
+    trial turn.
 
     Example: meshd service update bank --file bank.py -- python3 bank.py
     """
@@ -246,7 +259,7 @@ def update(
     replaced = _replaced_settings(context, reset or [])
     keys = _keys(command, program, turn, container)
     with naming_options(keys | {"name": name}, SERVICE_OPTION_OF_KEY):
-        spec = _upload(client, name.partition("@")[0], keys)
+        spec = _upload(client, name.partition("@")[0], keys, packages)
         with working(f"trying the new program of {name}"):
             answer = request_update(client, name, spec, every_s, replaced, wait_s)
     for warning in answer["warnings"]:
@@ -277,12 +290,34 @@ def _keys(
     return keys | {"command": command or []}
 
 
-def _upload(client: Client, name: str, keys: dict[str, Any]) -> dict[str, Any]:
+def _upload(client: Client, name: str, keys: dict[str, Any], packages: Texts) -> dict[str, Any]:
     """Validate and upload the job of a service's turns, and return its specification."""
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-    built = build_job(check_job(ParsedDocument(keys), Path(), "the job", name))
+    if packages:
+        built = _build_with_packages(client, name, keys, packages)
+    else:
+        built = build_job(check_job(ParsedDocument(keys), Path(), "the job", name))
     with working("sending the program"):
         return upload_turn(client, built, keys, print_warning)
+
+
+def _build_with_packages(
+    client: Client, name: str, keys: dict[str, Any], packages: list[str]
+) -> BuiltJob:
+    """Build the job of a Python program, with the wheels of its requirements."""
+    from meshd.client.generated_job import check_generated_job
+    from meshd.client.requirements import add_requirements
+
+    if keys.get("image"):
+        raise InputError("usage", "an --image brings its own packages, so it takes no --with")
+    if keys["command"][:1] != ["python"]:
+        message = "--with needs a command whose first word is `python`, as in: -- python app.py"
+        raise InputError("usage", message)
+    with working("reading the job's files"):
+        built = build(check_generated_job(keys, Path(), "the job", name))
+    built.spec["python"] = python_version()
+    add_requirements(client, built, packages, warn=print_warning)
+    return built
 
 
 def _started(answer: dict[str, Any], turn: TurnOptions) -> str:

@@ -139,10 +139,11 @@ def show(name: Address, home: Home = None, json: Json = False) -> None:
         return model.show(name, home)
     every_s = answer["every_s"]
     schedule = "turns only for requests" if every_s == NEVER_S else f"a turn every {every_s:g} s"
+    reason = " ".join(answer["message"].split())  # It may quote a traceback of several lines.
     print_fields(
         [
             ("service", f"{name} ({answer['kind']}), {schedule}"),
-            ("status", ": ".join(filter(None, (answer["status"], answer["message"])))),
+            ("status", ": ".join(filter(None, (answer["status"], reason)))),
             ("turns", answer["turns"]),
             *([("updates", answer["updates"])] if answer.get("updates") else ()),
             ("state", _brief(answer) or answer["state"]),

@@ -9,7 +9,9 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from meshd.cli import service_run, services
+from meshd.base.python_version import python_version
+from meshd.cli import job, service_run, services
+from meshd.client import Mesh, requirements
 from meshd.client.connection import Client
 from meshd.host.jobfiles.service_settings import dropped
 from protocols.errors import InputError, MeshError, NotFound
@@ -72,12 +74,30 @@ def test_a_forgotten_file_or_image_is_named():
 
 
 @pytest.mark.parametrize(
-    "options", ["--reset odd", "--state f", "--region ''", "--turn-timeout 0s"]
+    "options", ["--reset odd", "--state f", "--region ''", "--turn-timeout 0s", "--with numpy"]
 )
 def test_a_bad_option_is_named(specs, options):
     with pytest.raises(InputError) as refusal:
         invoke(service_run.update, f"s {options} -- cat")
     assert options.split()[0] in refusal.value.message
+
+
+@pytest.mark.parametrize("command", [service_run.run, service_run.update])
+def test_a_python_program_is_sent_with_its_requirements(specs, monkeypatch, command):
+    def add(client: Client, built: Any, packages: list[str], warn: Any) -> None:
+        built.spec["environments"] = {built.spec["python"]: packages}
+
+    monkeypatch.setattr(requirements, "add_requirements", add)
+    monkeypatch.setattr(job, "print_warning", pytest.fail)  # Nodes need no `python` of their own.
+    invoke(command, "s --with numpy --with pydantic -- python -V")
+    assert specs[-1]["environments"] == {python_version(): ["numpy", "pydantic"]}
+
+
+def test_a_traceback_in_a_status_is_shown_without_escapes(monkeypatch):
+    failed = {"status": "running", "message": "Traceback:\n  File x\nKeyError", "every_s": 1}
+    detail = defaultdict(str, failed)
+    monkeypatch.setattr(Mesh, "service", lambda *_: detail)
+    assert "running: Traceback: File x KeyError" in invoke(services.show, "s")
 
 
 def test_a_long_answer_is_printed_whole_or_not_at_all(monkeypatch):
