@@ -9,9 +9,10 @@ import pkgutil
 import signal
 import sys
 import threading
+import traceback
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from pathlib import Path
+from types import TracebackType
 
 import trio
 
@@ -32,6 +33,7 @@ def main() -> None:
     """
     sys.path.insert(0, str(Path.cwd()))
     _log_from_info()
+    sys.excepthook = _print_failure
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:
         program = pkgutil.resolve_name(sys.argv.pop(1))
@@ -44,6 +46,23 @@ def main() -> None:
                 trio.run(_run_in_trio, program)
     finally:
         _exit_soon()
+
+
+def failure_line(error: BaseException) -> str:
+    """Return the type and the first line of an exception, or of the first one in a group."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return f"{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
+
+
+def _print_failure(
+    kind: type[BaseException], error: BaseException, frames: TracebackType | None
+) -> None:
+    """Print a traceback that ends with `failure_line`, since the node quotes the last line."""
+    sys.__excepthook__(kind, error, frames)
+    line = failure_line(error)
+    if not traceback.format_exception_only(error)[-1].endswith(f"{line}\n"):
+        sys.stderr.write(f"{line}\n")
 
 
 def _log_from_info() -> None:
@@ -64,8 +83,10 @@ async def _run_in_asyncio(program: _AsyncProgram) -> None:
     task = asyncio.ensure_future(program(AsyncMesh()))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     try:
-        with suppress(asyncio.CancelledError):
-            await task
+        await task
+    except asyncio.CancelledError:
+        if not task.cancelling():  # No stop was asked for: it has awaited a cancelled task.
+            raise
     finally:
         _exit_soon()  # `asyncio.run` waits for the threads of its executor.
 

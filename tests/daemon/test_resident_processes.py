@@ -128,6 +128,23 @@ async def test_a_function_finds_its_requirements_and_fails_with_its_exception(gr
         assert (await programs.ended()).endswith("ValueError: 1.0")
 
 
+@pytest.mark.parametrize(
+    ("statement", "reason"),
+    [
+        ("raise ValueError('no seq\\nsee the manual')", "ValueError: no seq"),
+        (
+            "task = asyncio.create_task(asyncio.sleep(1)); task.cancel(); await task",
+            "CancelledError",
+        ),
+    ],
+)
+async def test_a_failure_names_its_exception_in_one_line(group, statement, reason) -> None:
+    async with programs_in(group) as programs:
+        programs.start(source=f"import asyncio\nasync def main(client): {statement}")
+        assert (await programs.ended()).endswith(reason)
+        assert 'fire.py", line 2' in programs.log
+
+
 @needs("busybox")
 @pytest.mark.linux("user namespaces")
 async def test_an_image_has_the_folder_until_that_is_deleted(group) -> None:

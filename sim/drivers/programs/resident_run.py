@@ -19,6 +19,7 @@ import trio
 
 from meshd.base.program_styles import style_of
 from meshd.client.machine import ClientMachine
+from meshd.client.resident_main import failure_line
 from sim.drivers.programs.guest_loop import GuestLoop
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram
 from sim.drivers.programs.simulated_run import SimulatedRun
@@ -89,9 +90,9 @@ class ResidentRun(SimulatedRun):
             super().fail(error)
         elif not self.has_crashed:
             self._log_error(error)
+            self.error = failure_line(error)
             while isinstance(error, BaseExceptionGroup):
                 error = error.exceptions[0]
-            self.error = f"{type(error).__name__}: {error}".splitlines()[0].removesuffix(": ")
             traceback.clear_frames(error.__traceback__)  # This closes its files, as an exit does.
 
     def on_task_error(self, error: BaseException) -> None:
