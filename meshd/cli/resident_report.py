@@ -16,8 +16,8 @@ from protocols.types import SECOND
 _EXPLANATIONS = {
     "ordered": "version {version} is not confirmed yet, which takes a contact",
     "backoff": "the program is down and will be restarted; see: meshd resident logs {name}",
-    "rolled-back": "version {version} kept failing, so the last proven version runs; see: meshd "
-    "resident logs {name}",
+    "rolled-back": "version {version} kept failing, so the node went back to the last proven "
+    "version; see: meshd resident logs {name}",
     "stopping": "the stop is not confirmed yet, so the program may still run",
     "stopped-locally": "stopped on the node itself; `meshd resident rm {name} --here` there "
     "deletes its folder, and lets the next update start it",
@@ -37,6 +37,12 @@ _EXPLANATIONS = {
     "certificate-revoked": "the certificate was revoked, so no order or report gets through",
 }
 """The explanation of each state or code of a node that calls for patience or action."""
+
+_DOWN_AFTER_ROLLBACK = (
+    "version {version} kept failing, and the last proven version is down too; a rollback does not "
+    "undo changes to the program's folder; see: meshd resident logs {name}"
+)
+"""The explanation of `backoff` on a node that has rejected the latest version."""
 
 _FAILING = ("backoff", "rolled-back")
 """The states of the nodes whose errors are the most urgent."""
@@ -128,8 +134,11 @@ def _notes(summary: dict[str, Any]) -> Iterator[str]:
     explanations["held"] = _why_held(summary)
     names_by_note = defaultdict(list)
     for node in summary["nodes"]:
+        is_down = node["state"] == "backoff" and _has_rejected(node, summary)
         notes = (
-            explanations.get(node["state"]),
+            _DOWN_AFTER_ROLLBACK.format_map(summary)
+            if is_down
+            else explanations.get(node["state"]),
             explanations.get(node["code"]),
             node["error"] and f"last error: {node['error']}",
             *map(describe_problem, node["problems"]),
@@ -142,10 +151,16 @@ def _notes(summary: dict[str, Any]) -> Iterator[str]:
         yield _missing_note(summary["missing"])
 
 
+def _has_rejected(node: dict[str, Any], summary: dict[str, Any]) -> bool:
+    """Return whether a node has rolled back, even if its earlier version is down too."""
+    is_behind = 0 < (node["version"] or 0) < summary["version"]
+    return bool(node["state"] == "rolled-back" or (node["state"] == "backoff" and is_behind))
+
+
 def _why_held(summary: dict[str, Any]) -> str:
     version = f"version {summary['version']}"
     canaries = [node for node in summary["nodes"] if node["canary"] and node["state"] != "running"]
-    if any(node["state"] == "rolled-back" for node in canaries):
+    if any(_has_rejected(node, summary) for node in canaries):
         command = f"meshd resident update {summary['name']}"
         return f"will not get {version}, which a canary has rejected; send a fix with: {command}"
     names = some_names([node["node_name"] for node in canaries], 5) or "the canary"

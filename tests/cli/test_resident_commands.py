@@ -25,6 +25,14 @@ async def fail(client):
 async def leak(client):
     await trio.sleep(8)
     raise MemoryError
+
+async def old_schema(client):
+    assert not (client.folder / "migrated").exists(), "no such column"
+    await trio.sleep_forever()
+
+async def migrate(client):
+    (client.folder / "migrated").touch()
+    raise ValueError("no such band")
 """
 
 STAR = {
@@ -105,6 +113,25 @@ def test_every_report_explains_a_rejected_update(options, capsys) -> None:
     assert "s-1: will not get version 2" in text
     errors = [line for line in text.splitlines() if "s-2: last error" in line]
     assert ["no such band" in line for line in errors] == [True] * 3
+
+
+def test_a_canary_whose_old_version_fails_too_has_still_rejected_the_update(options, capsys):
+    with Simulation(STAR, allow_commands=True) as mesh:
+        mesh.run_for("20s")
+        ground = mesh.client("ground")
+        ground.start_resident("fire", "fire:old_schema", on="s-*", **options)
+        mesh.run_for("30s")
+        ground.update_resident("fire", "fire:migrate", canary="s-2", **options)
+        mesh.run_for("1m")
+        summary = ground.resident("fire")
+        repeated = ground.update_resident("fire", "fire:migrate", **options)
+    assert summary["status"] == "degraded"
+    print_summary(summary)
+    text = capsys.readouterr().out
+    assert "s-1: will not get version 2" in text and "another --canary" not in text
+    assert "s-2: version 2 kept failing, and the last proven version is down too" in text
+    assert repeated["version"] == 3
+    assert [node["canary"] for node in repeated["nodes"]] == [False, True]
 
 
 def test_a_failing_first_version_shows_its_error_and_has_no_rollback(options, capsys) -> None:

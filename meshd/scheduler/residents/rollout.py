@@ -135,7 +135,14 @@ class Rollout:
 
     def is_new_version(self, spec: JobSpec) -> bool:
         """Return whether a job differs from the latest, or gets another try after a rollback."""
-        return spec != self.row.order.spec or "rolled-back" in map(self.state_of, self.nodes)
+        return spec != self.row.order.spec or any(map(self._has_rejected, self.nodes))
+
+    def _has_rejected(self, node: NodeId) -> bool:
+        """Return whether a node has rolled back, even if its earlier version is down too."""
+        report = self.nodes[node].report
+        state = self.state_of(node)
+        is_behind = report is not None and report.version < report.ordered
+        return state == "rolled-back" or (state == "backoff" and is_behind)
 
     def start(self, request: StartResident, spec: JobSpec, now: Instant) -> None:
         """Order a version for the present nodes and those of a request, canaries first."""
