@@ -26,6 +26,7 @@ from meshd.client.machine import ClientMachine
 from meshd.client.mesh import mesh_on
 from meshd.daemon.up import first_error
 from meshd.demo.fleet import home_name
+from meshd.host.adapters.home_folder import RESIDENT_DATA
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.drivers.daemons.real_options import RealTimeOptions
 from sim.drivers.daemons.real_time import RealMesh, open_mesh
@@ -107,6 +108,9 @@ class RealRun(SteppedRun):
 
     def client_of(self, name: str) -> Mesh:
         return mesh_on(_CallerMachine(), self.mesh.homes / home_name(name))
+
+    def resident_data_of(self, name: str) -> Path:
+        return self.mesh.homes / home_name(name) / RESIDENT_DATA
 
     async def _add_program(self, program: NodeProgram) -> None:
         name = program.node

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from functools import partial
+from pathlib import Path
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -78,6 +79,10 @@ class SteppedRun(ScenarioRunner, ABC):
     @abstractmethod
     def client_of(self, name: str) -> client.Mesh:
         """Return a blocking client of a node."""
+
+    @abstractmethod
+    def resident_data_of(self, name: str) -> Path:
+        """Return the folder that contains the folders of a node's resident programs."""
 
     @abstractmethod
     async def _add_program(self, program: NodeProgram) -> None:
@@ -237,6 +242,9 @@ class HeapRun(SteppedRun):
         from meshd.client.mesh import mesh_on
 
         return mesh_on(self.change(partial(self._machine_of, name)))
+
+    def resident_data_of(self, name: str) -> Path:
+        return self._applications.program_data_of(self.mesh.world.host(name))
 
     @property
     def _applications(self) -> WorldApplications:

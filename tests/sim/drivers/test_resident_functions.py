@@ -9,7 +9,7 @@ from textwrap import dedent
 import pytest
 
 from sim import Simulation
-from sim.scenario.errors import Unsupported, UnsupportedWait
+from sim.scenario.errors import ScenarioError, Unsupported, UnsupportedWait
 from tests.sim.drivers.lone_program import PAIR
 
 pytestmark = pytest.mark.long
@@ -94,6 +94,24 @@ def test_a_file_that_was_not_sent_crashes_the_program_and_not_the_run(mesh):
     assert "No module named 'forgotten'" in node["error"]
     trace = 'loading\nTraceback (most recent call last):\n  File "fire.py", line 3'
     assert trace in client.resident_logs("fire")[0]["log"]
+
+
+@pytest.mark.parametrize("driver", ["heap", pytest.param("real", marks=pytest.mark.extended)])
+def test_a_test_finds_the_folder_of_a_program_on_each_node(driver):
+    source = """
+        def watch(client):
+            (client.folder / "name").write_text(client.status()["name"])
+            client.send("a", b"saved")
+            time.sleep(600)
+    """
+    with Simulation(PAIR, driver=driver, allow_commands=True) as mesh:
+        mesh.run_for(2)
+        next(start(mesh, source).receive())
+        mesh.kill("b")
+        assert (mesh.resident_folder("b", "fire") / "name").read_text() == "b"
+        for node, name in (("a", "fire"), ("b", "fir"), ("b", "*")):
+            with pytest.raises(ScenarioError, match=f"{node} has no folder"):
+                mesh.resident_folder(node, name)
 
 
 def test_a_failed_run_leaves_no_lock_and_removal_deletes_the_folder(mesh):
