@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from meshd.orbits.sky.timescale import parse_duration
 from protocols.types import SECOND
 from sim.faults.registry import format_seconds
+from sim.scenario.actions import Action, Disturb
 from sim.scenario.schema import ContactWindow, PacketFlow, Scenario
 
 OVERLOAD = "overload"
@@ -23,6 +24,13 @@ SLOW_RATES_BPS = (2e6, 4e6)
 
 THIN_RATES_BPS = (4e3, 9.6e3, 32e3, 250e3)
 """Rates of a thin link."""
+
+THIN_SHARE_MIN = 0.5
+"""The least fraction of a thin link's rate that a fault leaves.
+
+A frame keeps the rate with which it began, so a drop of seconds could otherwise block the link for
+an hour, and nodes close a silent thin link only after minutes.
+"""
 
 FLOW_PACKETS_MAX = 150
 """Maximum number of packets in one flow, which keeps a seed cheap."""
@@ -104,7 +112,8 @@ def with_thin_links(
     """
     pairs = list(dict.fromkeys(each.between for each in scenario.contacts))
     contacts = scenario.contacts
-    for pair in rng.sample(pairs, min(len(pairs), rng.randint(1, 2))):
+    thin_pairs = rng.sample(pairs, min(len(pairs), rng.randint(1, 2)))
+    for pair in thin_pairs:
         faults[THIN_LINK] += 1
         thin_bps = rng.choice(THIN_RATES_BPS)
         rates = rng.choice(((thin_bps, 1e6), (1e6, thin_bps), (thin_bps, thin_bps)))
@@ -113,7 +122,16 @@ def with_thin_links(
             for each in contacts
             for part in (_thinned(each, rates, until_s) if each.between == pair else [each])
         )
-    return replace(scenario, contacts=contacts)
+    ends = {name for pair in thin_pairs for name in pair}
+    timeline = tuple(_bearable(action, ends) for action in scenario.timeline)
+    return replace(scenario, contacts=contacts, timeline=timeline)
+
+
+def _bearable(action: Action, thin_ends: set[str]) -> Action:
+    """Return an action that leaves a thin link at least `THIN_SHARE_MIN` of its rate."""
+    if isinstance(action, Disturb) and not thin_ends.isdisjoint(action.nodes):
+        return replace(action, rate=max(action.rate, THIN_SHARE_MIN))
+    return action
 
 
 def _thinned(

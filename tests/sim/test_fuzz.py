@@ -255,6 +255,15 @@ def test_a_drifting_clock_is_woken_when_it_shows_the_time(ppm: int):
         assert SkewedClock(clock.since, 0, ppm).read(at) >= shown
 
 
+def test_a_short_drop_of_bandwidth_does_not_block_a_thin_link_for_an_hour():
+    """In this seed, one heartbeat took 33 minutes at 0.08 bit/s."""
+    scenario = generate_scenario(1967859).scenario
+    (thin,) = [each.between for each in scenario.contacts if each.rate_bps == 4_000]
+    drops = [each for each in scenario.timeline if getattr(each, "rate", 1) < 1]
+    rates = {each.rate for each in drops if set(thin) & set(each.nodes)}
+    assert rates == {0.5} and min(each.rate for each in drops) < 1e-3
+
+
 def test_a_burst_loses_everything_for_a_second():
     noise = Impairment(burst=1.0)
     assert noise.drops((1, 1, 0, 1), 0)

@@ -135,7 +135,7 @@ class Disturb(TemporaryNodeAction, frozen=True, kw_only=True, tag="disturb"):
     """A fault that impairs one link, or all links of some nodes, similar to Linux's netem.
 
     Impairments do not add up. A frame gets the latest one of its link, or else that of its sender,
-    or else that of its receiver.
+    or else that of its receiver. A frame keeps the rate with which it began, even after the fault.
     """
 
     between: tuple[str, str] | UnsetType = UNSET
