@@ -208,7 +208,7 @@ def test_a_service_that_cannot_have_its_guardians_is_refused():
     world = full_mesh("ab")
     with pytest.raises(MeshError, match="need 2 other nodes"):
         world.node("a").guarded.check_start(wanted(world), world.now)
-    with pytest.raises(InputError, match="cannot have 2 guardians"):
+    with pytest.raises(InputError, match="cannot have 2 guardians: choose 1, 3, 5 or 7"):
         world.node("a").guarded.check_start(wanted(world, guardians=2), world.now)
 
 

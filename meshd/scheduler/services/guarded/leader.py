@@ -288,7 +288,8 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         try:
             return _read_back((wanted.service, spec, *schedule, *owners, *guardians))
         except UNREADABLE as error:
-            message = f"{wanted.service} cannot have {wanted.guardians} guardians: {error}"
+            why = error if wanted.guardians in (3, 5, 7) else "choose 1, 3, 5 or 7"
+            message = f"{wanted.service} cannot have {wanted.guardians} guardians: {why}"
             raise InputError("bad-service", message) from None
 
     # --- events ---------------------------------------------------------------------------------
