@@ -95,6 +95,7 @@ def print_summary(summary: dict[str, Any]) -> None:
         "program": summary["program"] or unknown,
         "started by": "" if summary["started_here"] else summary["origin_name"],
         "ports": ", ".join(summary["ports"]),
+        "services": ", ".join(summary["services"]),
         "healthy after": _duration(summary["healthy_after_s"]),
         "watchdog": _duration(summary["watchdog_s"]),
         "sandbox": _sandbox(summary["nodes"]),

@@ -41,6 +41,7 @@ class ResidentOptions(TypedDict, total=False):
     requirements: Sequence[str]
     env: Mapping[str, str]
     ports: Sequence[str]
+    services: Sequence[str]
     healthy_after_s: float | None
     watchdog_s: float | None
     memory_mb: int | None
@@ -120,13 +121,16 @@ def _check_usage(program: object, options: Mapping[str, Any]) -> None:
 
 
 def _settings(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the ports and times of a `ResidentSpec`."""
+    """Return the ports, services and times of a `ResidentSpec`."""
     times = {key: options[key] for key in ("healthy_after_s", "watchdog_s") if key in options}
     for key, seconds in times.items():
         if not isinstance(seconds, int | float) or not 0 <= seconds <= DEADLINE_S_MAX:
             message = f"{key!r} takes 0 to {DEADLINE_S_MAX:,.0f} seconds, not {seconds!r}"
             raise InputError("usage", message)
-    return {"ports": as_names(options.get("ports", ())), **times}
+    settings = {"ports": as_names(options.get("ports", ())), **times}
+    if services := as_names(options.get("services", ())):
+        settings["services"] = services
+    return settings
 
 
 def _parse(name: str, program: Program, options: Mapping[str, Any]) -> ParsedJob:

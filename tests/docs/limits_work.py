@@ -152,6 +152,12 @@ JOBS = (
         "bad-job",
     ),
     Limit(
+        "services that one resident program may ask",
+        "protocols:RESIDENT_SERVICES_MAX",
+        "",
+        "bad-job",
+    ),
+    Limit(
         "standing jobs that one daemon has started",
         "meshd.scheduler.standing:STANDING_JOBS_MAX",
         "",

@@ -138,7 +138,10 @@ def _owns(principal: Principal, target: OwnedObject) -> bool:
 def _check_program(program: ProgramIdentity, query: AccessQuery) -> None:
     refusal = f"the resident program {program.name} may not"
     if not query.rule.is_for_programs:
-        rights = "run jobs, exchange letters, publish files, and read its node's position and links"
+        rights = (
+            "run jobs, exchange letters, publish files, ask services, and read its node's position "
+            "and links"
+        )
         raise MeshError("capability-refused", f"{refusal} make this request; it may {rights}")
     for each in query.objects:
         if not _owns(query.principal, each):

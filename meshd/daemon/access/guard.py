@@ -29,7 +29,7 @@ from meshd.daemon.access.objects import (
 )
 from meshd.daemon.access.owners import WorkClaim
 from meshd.daemon.access.programs import ProgramIdentity
-from meshd.daemon.access.rules import MANAGE, AccessRule, Subject, rule_of
+from meshd.daemon.access.rules import ASK_SERVICE, MANAGE, AccessRule, Subject, rule_of
 from meshd.daemon.access.work import RequestedWork
 from meshd.daemon.accounting import current_submitter
 from meshd.daemon.api.auth import Capability
@@ -40,7 +40,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_archive import await_records, jobs_in
 from meshd.daemon.security import token_issuers
 from meshd.scheduler.jobs.ledger import Submitter
-from protocols.errors import MeshError
+from protocols.errors import MeshError, NotFound
 from protocols.types import NodeId
 
 _CLAIMED: tuple[Subject, ...] = ("service", "standing job", "model")
@@ -130,6 +130,8 @@ class AccessGuard:
             if program := principal.program:
                 objects = program_objects(self._context, program, operation.request, arguments)
                 self._decide(AccessQuery(principal, rule, tuple(objects)))
+                if operation.request == ASK_SERVICE:
+                    return await _ask_granted_service(handler, arguments)
             if jobs := jobs_in(self._context, arguments):
                 await await_records(self._context, jobs)
             name = _name_in(operation, arguments) if rule.subject and _is_confined() else None
@@ -243,6 +245,22 @@ class AccessGuard:
         if capability is not None and query.rule.subject and "read" not in query.rule.permissions:
             self._context.owners.learn_name(query.principal.user, capability.label)
             self._context.owners.learn_name(capability.id, capability.label)
+
+
+async def _ask_granted_service(handler: Handler, arguments: dict[str, Any]) -> Any:
+    """Serve a resident program's request to a service that it was granted, whoever owns that."""
+    check_client()
+    principal = current_principal.get()
+    current_principal.set(replace(principal, rights=frozenset({"manage"})))
+    try:
+        return await handler(**arguments)
+    except NotFound as error:
+        if error.code != "unknown-service":
+            raise
+        # The handler's message lists the services of all users.
+        raise NotFound(error.code, f"this node knows no service {arguments['service']!r}") from None
+    finally:
+        current_principal.set(principal)
 
 
 def _is_confined() -> bool:

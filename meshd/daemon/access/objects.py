@@ -76,7 +76,7 @@ def replaced_objects(
 def program_objects(
     context: DaemonContext, program: ProgramIdentity, request: str, arguments: dict[str, Any]
 ) -> Iterator[OwnedObject]:
-    """Yield the port, the letter or the published files that a resident program's request names.
+    """Yield the port, letter, files or service that a resident program's request names.
 
     Raises:
         NotFound: "unknown-letter" if the program takes a letter that is not in the mailbox.
@@ -94,12 +94,21 @@ def program_objects(
             yield _files(program, arguments["request"].name)
         case "POST /v1/files/remove":
             yield _files(program, arguments["request"].pattern)
+        case "POST /v1/services/{service}/ask":
+            yield _service(program, arguments["service"])
 
 
 def _port(program: ProgramIdentity, port: str) -> OwnedObject:
     user = program.user if port in program.ports else None
     remedy = "name that port with --port (in Python: ports) when you start or update the program"
     return OwnedObject(f"the port {port!r}", user, remedy=remedy)
+
+
+def _service(program: ProgramIdentity, address: str) -> OwnedObject:
+    name = address.partition(":")[0].partition("@")[0]
+    user = program.user if name in program.services else None
+    remedy = "name it with --service (in Python: services) when you start or update the program"
+    return OwnedObject(f"the service {name!r}", user, remedy=remedy)
 
 
 def _files(program: ProgramIdentity, name: str) -> OwnedObject:

@@ -19,11 +19,14 @@ class ProgramIdentity:
     """The ports whose letters the program may read."""
     run: str = ""
     """The id of the program's current run."""
+    services: tuple[str, ...] = ()
+    """The names of the services that the program may ask."""
 
     @classmethod
     def of(cls, order: RunResident) -> ProgramIdentity:
         """Return the identity of the program that an order starts."""
-        return cls(order.program, order.name, order.settings.ports, order.run)
+        settings = order.settings
+        return cls(order.program, order.name, settings.ports, order.run, settings.services or ())
 
     @property
     def user(self) -> str:

@@ -31,6 +31,9 @@ SOCKET_ONLY = AccessRule()
 MANAGE = AccessRule(("manage",))
 """The rule of a request that changes the daemon or the mesh."""
 
+ASK_SERVICE = "POST /v1/services/{service}/ask"
+"""The only request in which a resident program can reach the work of another user."""
+
 _READ_OWN: tuple[Permission, ...] = ("read", "work")
 """The permissions that show work: `read` that of all users, and `work` the caller's own."""
 
@@ -145,7 +148,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
     ),
     AccessRule(_CHANGE_OWN, "service"): (
         "POST /v1/services",
-        "POST /v1/services/{service}/ask",
+        ASK_SERVICE,
         "GET /v1/services/{service}/program",  # Its variables may be secrets.
         "POST /v1/services/{service}/update",
         "POST /v1/services/{service}/stop",
@@ -219,8 +222,9 @@ _PROGRAM_REQUESTS = (
     "POST /v1/files",
     "POST /v1/files/remove",
     "POST /v1/heartbeat",
+    ASK_SERVICE,
 )
-"""The requests that a resident program may make, although the permission `work` does not."""
+"""The requests that a resident program may make, besides those about its own jobs."""
 
 
 def _is_for_programs(request: str, rule: AccessRule) -> bool:

@@ -202,6 +202,7 @@ class ResidentsApi:
             version=view.version,
             program=_program_text(view.spec) if view.spec else None,
             ports=list(settings.ports or [view.name]) if settings else [],
+            services=list(settings.services or ()) if settings else [],
             healthy_after_s=settings.healthy_after_s if settings else None,
             watchdog_s=(settings.watchdog_s or None) if settings else None,
             origin=view.origin,
@@ -276,6 +277,8 @@ def _dropped_settings(old: JobSpec, new: JobSpec) -> Iterator[str]:
     after = new.resident or default
     ports = after.ports or (new.name,)
     yield from (f"the port {port}" for port in before.ports if port not in ports)
+    services = after.services or ()
+    yield from (f"the service {name}" for name in before.services or () if name not in services)
     yield from (f"the variable {name}" for name in old.env or () if name not in (new.env or ()))
     if before.healthy_after_s != after.healthy_after_s == default.healthy_after_s:
         yield f"the proving time of {before.healthy_after_s:g} s"

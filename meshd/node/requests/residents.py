@@ -15,6 +15,7 @@ from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import admit, decode_spec, lacking_setting
 from meshd.node.requests.procedure import Procedure
+from meshd.node.requests.services import name_fault
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.job_keys import check_keys
 from meshd.scheduler.residents.member import RESIDENTS_MAX
@@ -52,7 +53,9 @@ def start(context: RequestContext, request: StartResident) -> Procedure[RequestR
     given = decode_spec(request.spec)
     warnings = check_keys(given, "a resident program")
     spec = admit(context, replace(given, resident=UNSET))
-    spec = replace(spec, resident=given.resident or ResidentSpec())
+    settings = given.resident or ResidentSpec()
+    _check_services(settings)
+    spec = replace(spec, resident=settings)
     rollout = _updated_rollout(context, request)
     present = rollout.members if rollout else []
     nodes = tuple(dict.fromkeys((*present, *request.nodes)))
@@ -145,6 +148,12 @@ def _is_named(context: RequestContext, request: StartResident, node: NodeId) -> 
     return not request.updates or any(
         each == node or fnmatchcase(name, each) for each in request.on
     )
+
+
+def _check_services(settings: ResidentSpec) -> None:
+    for name in settings.services or ():
+        if fault := name_fault(name, "name of a service"):
+            raise InputError("bad-job", fault)
 
 
 def _check_request(context: RequestContext, request: StartResident) -> None:

@@ -115,11 +115,17 @@ def stop(context: RequestContext, request: StopService) -> Procedure[RequestResu
     return RequestResult()
 
 
+def name_fault(name: str, noun: str) -> str:
+    """Return why a text cannot name a service or a standing job, or "" if it can."""
+    if _NAME.fullmatch(name):
+        return ""
+    return f"{name!r} is not a valid {noun} (1 to 24 of a-z, 0-9 and -)"
+
+
 def check_name(request: StartService | StartStanding, code: str, noun: str) -> list[str]:
     """Refuse an invalid name with `code`, or return a warning if the request tolerates one."""
-    if _NAME.fullmatch(request.name):
+    if not (message := name_fault(request.name, noun)):
         return []
-    message = f"{request.name!r} is not a valid {noun} (1 to 24 of a-z, 0-9 and -)"
     if not request.tolerates_name:
         raise InputError(code, message)
     return [f"{message}, and only a simulation accepts it"]

@@ -1,4 +1,4 @@
-"""A resident program can use its own jobs, ports, letters and files, and nothing else."""
+"""A resident program can use its own jobs, ports, letters, files and services, and no others."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ from meshd.daemon.api import program_channel
 from meshd.daemon.operations import OPERATIONS
 from meshd.host.config import Config
 from protocols.errors import MeshError
+from tests.cli.conftest import WITHIN_S
+from tests.cli.ledger_program import LEDGER
 
-FIRE = ProgramIdentity("fire-0123456789abcdef", "fire", ("orders",))
+FIRE = ProgramIdentity("fire-0123456789abcdef", "fire", ("orders",), services=("book", "absent"))
 NAMESAKE = ProgramIdentity("fire-fedcba9876543210", "fire", ("fire",))
 
 
@@ -76,8 +78,21 @@ def check_jobs(owner: Mesh, fire: Mesh, namesake: Mesh) -> None:
     assert_refused(Client().get, "/v1/watches")
 
 
+def check_services(owner: Mesh, fire: Mesh, namesake: Mesh) -> None:
+    for name in ("book", "private"):
+        owner.start_service(name, Job(command=LEDGER), every_s=600)
+    assert fire.ask_service("book", "entry", wait_s=WITHIN_S)["text"] == "entry\n"
+    assert_refused(namesake.ask_service, "book", "entry")
+    assert_refused(fire.ask_service, "private", "entry")
+    assert_refused(fire.stop_service, "book")
+    assert_refused(fire.job, owner.submit(Job(command=["true"], guardians=1)))
+    with pytest.raises(MeshError, match="knows no service 'absent'") as unknown:
+        fire.ask_service("absent", "entry")
+    assert "private" not in str(unknown.value)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("check", [check_letters, check_files, check_jobs])
+@pytest.mark.parametrize("check", [check_letters, check_files, check_jobs, check_services])
 async def test_a_program_reaches_only_what_is_its_own(group, monkeypatch, check) -> None:
     daemon = await group.up("a", Config(name="a", allow_command=True))
     async with (
@@ -89,6 +104,7 @@ async def test_a_program_reaches_only_what_is_its_own(group, monkeypatch, check)
 
 def test_programs_have_no_request_about_lasting_work_or_the_daemons_management() -> None:
     allowed = [request for request, rule in RULES.items() if rule.is_for_programs]
+    allowed.remove("POST /v1/services/{service}/ask")
     assert {request.split("/")[2] for request in allowed if "libp2p" not in request} == {
         *("status", "id", "openapi.json", "nodes", "peers", "position", "links", "heartbeat"),
         *("region", "regions", "jobs", "usage", "blobs", "files", "letters", "mail"),

@@ -1,15 +1,20 @@
 """A resident function runs on simulated nodes as it would in a process of its own."""
 
 import gc
+import math
 import os
 import sys
+from functools import partial
 from pathlib import Path
 from textwrap import dedent
 
 import pytest
 
+from meshd.client import Job
+from protocols.errors import MeshError
 from sim import Simulation
 from sim.scenario.errors import ScenarioError, Unsupported, UnsupportedWait
+from tests.cli.ledger_program import LEDGER
 from tests.sim.drivers.lone_program import PAIR
 
 pytestmark = pytest.mark.long
@@ -195,6 +200,33 @@ def test_a_program_has_only_its_own_rights(mesh):
     start(mesh, source).send("b", b"go", port="fire")
     mesh.run_for(5)
     assert printed(mesh) == ["capability-refused", "capability-refused", "b'go'"]
+
+
+def test_a_program_asks_a_service_until_an_update_takes_that_right_away():
+    source = """
+        async def watch(client):
+            try:
+                print((await client.ask_service("book", "entry", id="once"))["text"].split())
+            except Exception as error:
+                print(error.code)
+            await asyncio.sleep(1000)
+    """
+    cables = [{"between": list(pair)} for pair in ("ab", "bc")]
+    with Simulation(
+        PAIR | {"members": list("abc"), "cables": cables}, 1, allow_commands=True
+    ) as mesh:
+        mesh.run_for(5)
+        mesh.client("a").start_service("book", Job(command=LEDGER), every_s=math.inf, guardians=3)
+        client = start(mesh, source, services=["book"])
+        assert client.resident("fire")["services"] == ["book"]
+        warnings = []
+        update = partial(client.update_resident, "fire", "fire:watch", files=["fire.py"])
+        with pytest.raises(MeshError, match="'Book' is not a valid name of a service"):
+            update(services="Book")
+        update(warn=warnings.append)
+        mesh.run_for(15)
+        assert printed(mesh) == ["['entry']", "capability-refused"]
+    assert any("the service book" in warning for warning in warnings)
 
 
 def test_a_wait_that_cannot_be_simulated_stops_the_run(mesh):

@@ -25,7 +25,7 @@ class StartResidentRequest(Request, frozen=True):
     """Names, sites or ids of the nodes that run it. A `*` matches any part of a known name."""
     spec: JsonObject
     """A `JobSpec` of one command, whose blobs are stored on this daemon. Its key `resident` may
-    hold `function`, `ports`, `healthy_after_s` and `watchdog_s`.
+    hold `function`, `ports`, `services`, `healthy_after_s` and `watchdog_s`.
     """
 
 
@@ -100,6 +100,8 @@ class ResidentSummary(msgspec.Struct):
     """The function or command; null if this daemon knows the version only from reports."""
     ports: list[str]
     """The ports whose letters it may read; empty if `program` is null."""
+    services: list[str]
+    """The names of the services that it may ask; empty if `program` is null."""
     healthy_after_s: float | None
     """Run time that proves the version on a node; null if `program` is null."""
     watchdog_s: float | None
