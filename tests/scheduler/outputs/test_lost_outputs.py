@@ -88,6 +88,25 @@ def test_a_retry_makes_only_the_removed_output_again():
     assert retry(world, job) == ()
 
 
+def test_a_retry_at_the_same_maker_leaves_no_third_copy():
+    """The second copy goes to c, and by the time of the retry a nearer node has joined."""
+    world = cabled("ab", "ac", "bd")
+    world.run_for(5 * SECOND)
+    world.kill("d")
+    world.run_for(MINUTE)
+    placement = PlacementSpec(nodes=(world.host("b").id,))
+    keys = {"publish": "p", "publish_copies": 2, "guardians": 1, "placement": placement}
+    job = world.submit("a", JobSpec("maker", "onnx", (ShardSpec(),), **keys))
+    world.run_for(MINUTE)
+    reboot(world, "d")
+    (file,) = own(world, "b").values()
+    assert holders(world) == ["b", "c"]
+    world.inject(world.host("a"), JobRetried(job, (0,)))
+    world.run_for(MINUTE)
+    assert own(world, "b")[file.name] != file
+    assert holders(world) == ["b", "c"]
+
+
 def test_a_holder_that_returns_discards_what_a_retry_has_made_again():
     world, job = started(on="bc")
     (first,) = holders(world)

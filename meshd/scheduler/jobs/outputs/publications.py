@@ -371,7 +371,9 @@ class Publications(DeadlineReporter):
         if not made.is_published and (refusal := self._refusal((made.outputs, 0), run)):
             return [self._refuse(made, shard.scheduler, refusal, now)]
         if copies > 1 and (page := made.files[made.copied_pages * CHANGES_MAX :][:CHANGES_MAX]):
-            made.second = made.second or self._second_holder(made.refusals, now, shard.offer.sink)
+            partner = self._files.other_holder(page[0].name)
+            sink = shard.offer.sink
+            made.second = made.second or self._second_holder(made.refusals, now, sink, partner)
             if made.second and self.absences.availability(made.second, now).has_route:
                 made.alone_since = None
                 request = CopyOutputs(
@@ -487,11 +489,19 @@ class Publications(DeadlineReporter):
         return not any(each.has_route and each.missed_since is None for each in states)
 
     def _second_holder(
-        self, unfit: Container[NodeId], now: Instant, sink: NodeId | None = None
+        self,
+        unfit: Container[NodeId],
+        now: Instant,
+        sink: NodeId | None = None,
+        partner: NodeId | None = None,
     ) -> NodeId | None:
         """Return the node for a second copy: the nearest that runs work, in orbit if this one is.
 
         The order keeps the copy off the ground link and the sink for as long as there is a choice.
+
+        Args:
+            partner: The node that keeps the copy from an earlier run here. It comes first, because
+                nothing would tell it that its copy has become surplus.
         """
         router = self._router
         directory = router.directory
@@ -508,7 +518,8 @@ class Publications(DeadlineReporter):
                 idle = directory.members[node].presence.idle
                 is_idle = idle is not None and not idle.slots
                 is_across = is_in_orbit(node) != is_in_orbit(self._me)
-                ranks.append((is_across, is_idle, node == sink, availability.expected_at, node))
+                rank = (node != partner, is_across, is_idle, node == sink)
+                ranks.append((*rank, availability.expected_at, node))
         return min(ranks)[-1] if ranks else None
 
     def _on_copied(self, source: NodeId, copied: OutputsCopied, now: Instant) -> list[Effect]:
