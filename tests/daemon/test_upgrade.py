@@ -40,4 +40,4 @@ def test_there_is_a_store_of_this_release() -> None:
     """
     version = installed_version()
     assert version in VERSIONS or ".dev" in version
-    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"} <= set(VERSIONS)
+    assert {f"0.{minor}.0" for minor in range(1, 10)} <= set(VERSIONS)

@@ -74,7 +74,7 @@ operators as objects. The answers are those of then; the description is made fro
 def test_every_release_is_frozen() -> None:
     """`python -m tests.released VERSION` freezes one. A `.dev` version is not a release."""
     frozen = {path.name for path in RELEASES}
-    assert frozen >= {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"}
+    assert frozen >= {f"0.{minor}.0" for minor in range(1, 10)}
     assert installed_version() in frozen or ".dev" in installed_version()
 
 
@@ -228,7 +228,7 @@ def test_a_stored_local_mesh_keeps_its_fault_and_its_service(frozen: Path, tmp_p
             check_counter(mesh)
         if frozen.parent.name not in ("0.7.0", "0.8.0"):
             assert mesh.ask_service("idle", "after", wait_s=WITHIN_S)["text"] == "before\nafter\n"
-            assert sorted(each["name"] for each in mesh.services()) == ["counter", "idle", "ledger"]
+            assert {each["service"] for each in mesh.services()} == {"counter", "idle", "ledger"}
     finally:
         command("local", "down", home=tmp_path)
 
