@@ -107,7 +107,9 @@ class Leftovers:
         return self._excuse(lambda stuck: stuck.count_holds(node, cid) > 0)
 
     def _is_lost_resident_file(self, node: Node, cid: Cid) -> bool:
-        is_wanted = any(cid in copy.row.cids for copy in node.residents.member.installed())
+        is_installed = any(cid in copy.row.cids for copy in node.residents.member.installed())
+        is_ordered = any(cid in each.cids for each in node.residents.origin.rollouts.values())
+        is_wanted = is_installed or is_ordered
         return is_wanted and waive_lost_files(self._simulator, self._reached, [cid])
 
     def _check_letters(self, host: Host, node: Node) -> None:

@@ -67,6 +67,7 @@ FINDINGS = {
     "revived-job-behind-a-tombstone": "A revived job ends once its sink accepts results again.",
     "job-awaits-a-destroyed-maker": "A job keeps its blobs while it waits for lost outputs.",
     "damaged-proven-version": "A rollback gets a damaged file back from another node.",
+    "only-copy-of-an-update-is-damaged": "An origin keeps asking for a file that no node has.",
 }
 """The name of each stored scenario, and what it shows."""
 
