@@ -23,6 +23,12 @@ GONE_NS = 30 * SECOND
 CATCH_UP_NS = MINUTE
 """Time that a learner is given to fetch the job's blobs, after which it must report progress."""
 
+SPARE_NS = 5 * MINUTE
+"""Time for which a learner is kept after the member that it should replace has returned.
+
+That member may fail again. A learner that stayed for good would get heartbeats for good.
+"""
+
 FindReplicas = Callable[[Collection[NodeId]], list[NodeId]]
 """A function that returns candidate members, best first, leaving out the nodes passed to it."""
 
@@ -41,6 +47,8 @@ class MembershipChange:
     """Time of the next periodic search for new members."""
     tried: set[NodeId] = field(default_factory=set)
     """Nodes already invited as learners. They are skipped until no other candidate is left."""
+    short_at: Instant = 0
+    """The latest time at which the group lacked a member."""
 
     def update(self, raft: RaftNode, find: FindReplicas, now: Instant) -> RaftOutput:
         """Invite learners for missing or retiring members, and promote those that are ready."""
@@ -68,7 +76,11 @@ class MembershipChange:
         return output.merge(raft.change_members(chosen, now)) if chosen else output
 
     def _invite(self, raft: RaftNode, missing: int, find: FindReplicas, now: Instant) -> RaftOutput:
-        """Invite new learners if there are fewer active learners than `missing` members."""
+        """Invite learners until there is one for each missing member, or dismiss spare ones."""
+        if missing > 0:
+            self.short_at = now
+        elif now >= self.short_at + raft.pace.stretch(SPARE_NS):
+            return raft.set_learners((), now)
         active = raft.active_learners(now, CATCH_UP_NS + self.extra_catch_up_ns)
         if missing <= len(active):
             return RaftOutput()

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS, best_members
+from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS, SPARE_NS, best_members
 from protocols.types import HOUR, SECOND, NodeId
 from tests.scheduler.replication.raft_cluster import RaftCluster
 from tests.scheduler.replication.raft_jobs import finish_job, replicated_cluster
@@ -88,6 +88,20 @@ def test_a_lost_learner_does_not_join_though_it_had_caught_up() -> None:
         and len(a.hard_state.members) == 7
         and not {*ready[:4]} & {*a.hard_state.members}
     )
+
+
+def test_a_learner_is_dismissed_some_time_after_the_silent_member_has_returned() -> None:
+    cluster = replicated_cluster("abc", "d")
+    a = cluster.raft_of("a")
+    cluster.faults.cut_off = frozenset({NodeId("c"), NodeId("d")})
+    cluster.tend(GONE_NS / SECOND + 10, 3)
+    cluster.faults.cut_off = frozenset({NodeId("d")})
+    cluster.run(10)
+    cluster.faults.cut_off = frozenset()
+    cluster.tend(SPARE_NS / SECOND - 30, 3)
+    assert a.others == ("b", "c", "d") and cluster.raft_of("d").rows
+    cluster.tend(40, 3)
+    assert a.others == ("b", "c") and not cluster.raft_of("d").rows
 
 
 def test_a_member_that_fell_behind_votes_for_an_unknown_member() -> None:
