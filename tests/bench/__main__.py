@@ -126,6 +126,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
 COMPARISONS: dict[str, Callable[[Console], None]] = {
     "releases": releases.show,
     "quiet-releases": quiet.compare,
+    "episodes-releases": episodes.compare,
     "wide-releases": wide.compare,
     "counter-releases": counter.compare,
     "alerts": alerts.show,
@@ -147,7 +148,7 @@ SLOW = (
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
-UNWRITTEN = ("widest", "counter", "beacon-loss")
+UNWRITTEN = ("widest", "counter", "beacon-loss", "large", "full", "clients", "dashboard")
 """Subjects for which the manual has only the command, so that `--write` just shows them."""
 
 

@@ -31,6 +31,15 @@ SMALL = SCENARIO | {"constellation": "D:8000:55:3/1/0"}
 STEPS = 100
 """Number of steps that are timed."""
 
+TITLE = "24 satellites, without invariants or a trace"
+
+LABELS = (
+    "CPU seconds for a new episode and its first second",
+    "steps a CPU second, with one guardian",
+    "steps a CPU second, with the default guardians",
+)
+"""The names of the figures that `_measure` returns."""
+
 
 def episode_s(seed: int) -> float:
     """Return the CPU time to make a mesh, run it until its links are up, and close it."""
@@ -81,6 +90,14 @@ def _start(tree: Path) -> subprocess.Popen[str]:
 
 
 def show(console: Console) -> None:
+    """Print the cost of episodes and steps."""
+    table = Table(TITLE, "measured")
+    for label, figure in zip(LABELS, _measure(), strict=True):
+        table.add_row(label, f"{figure:.3g}")
+    console.print(table)
+
+
+def compare(console: Console) -> None:
     """Print the cost of episodes and steps in the latest release and in this commit.
 
     Both run at the same time, so that other work on the machine hits both.
@@ -91,14 +108,8 @@ def show(console: Console) -> None:
 
     with _start(released_tree(LATEST)) as released, _start(ROOT) as current:
         columns = [map(float, each.communicate()[0].split()) for each in (released, current)]
-    labels = (
-        "CPU seconds for a new episode and its first second",
-        "steps a CPU second, with one guardian",
-        "steps a CPU second, with the default guardians",
-    )
-    title = "24 satellites, without invariants or a trace"
-    table = Table(title, f"release {LATEST}", "this commit", "ratio")
-    for label, before, after in zip(labels, *columns, strict=True):
+    table = Table(TITLE, f"release {LATEST}", "this commit", "ratio")
+    for label, before, after in zip(LABELS, *columns, strict=True):
         table.add_row(label, f"{before:.3g}", f"{after:.3g}", f"{after / before:.2f}")
     console.print(table)
 

@@ -109,8 +109,8 @@ def path_rows() -> Iterator[Figure]:
         lost = f"; {found['lost']} without a path" if found["lost"] else ""
         what = f"median stretch: {kind} ({found['pairs']:,} pairs)"
         yield Figure(what, measured + lost)
-    for kind, found in run.output.items():
-        times = " / ".join(map(duration, found["cpu_s"]))
+    for kind in ("cities", "city to satellite"):  # The subject `pair` times those of satellites.
+        times = " / ".join(map(duration, run.output[kind]["cpu_s"]))
         yield Figure(f"a new path, p50 / p99: {kind}", times)
     yield Figure("the process of all these searches", f"{run.peak_mb:.0f} MB")
 

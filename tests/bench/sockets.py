@@ -151,10 +151,9 @@ def show(console: Console) -> None:
         ("blob, one hop", one_hop),
         ("blob, three hops", three_hops),
     ):
-        table.add_row(label, f"{mb_s:.1f} MB/s, {mb_s / raw:.0%} of raw")
+        table.add_row(label, f"{mb_s / raw:.0%} of raw")
     table.add_row("one-way latency added per hop, median", f"{hop_ms:.2f} ms")
     table.add_row("packets forwarded by one daemon", f"{rate:,.0f} /s")
-    table.add_row("CPU time per forwarded packet", f"{packet_s * 1e6:,.0f} us")
     table.add_row("CPU use of an idle daemon, share of one core", f"{share:.1%}")
     console.print(table)
     console.print(_relays(yggdrasil.RelayCost(megabyte_s, packet_s, 0.0), rate))
