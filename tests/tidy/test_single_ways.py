@@ -34,6 +34,7 @@ WAYS = {
         "meshd/host/adapters/terminal.py": "for_terminal",
         "meshd/base/intake/functions.py": "for_terminal",  # a layer that cannot import terminal.py
         "meshd/host/workers/child/main.py": "",  # to the pipe of its daemon
+        "meshd/client/resident_main.py": "",  # the same
     },
     r"rich\.console|\bText[(.]|from_markup|markup=True": {
         "meshd/host/adapters/console.py": "for_terminal"
