@@ -9,7 +9,7 @@ from typing import Any
 from meshd.base.names import matching_models
 from meshd.daemon.access.decision import OwnedObject, current_principal
 from meshd.daemon.access.programs import ProgramIdentity
-from meshd.daemon.access.rules import Subject
+from meshd.daemon.access.rules import ASK_SERVICE, Subject
 from meshd.daemon.access.work import RequestedWork, unfinished_slots
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.letters import unread_letter
@@ -94,7 +94,7 @@ def program_objects(
             yield _files(program, arguments["request"].name)
         case "POST /v1/files/remove":
             yield _files(program, arguments["request"].pattern)
-        case "POST /v1/services/{service}/ask":
+        case _ if request == ASK_SERVICE:
             yield _service(program, arguments["service"])
 
 
