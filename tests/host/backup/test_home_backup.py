@@ -21,7 +21,7 @@ from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.lost_store import check_store_exists, mark_store_used, set_store_aside
 from meshd.host.adapters.store import Store
 from meshd.host.backup import copying, snapshot
-from meshd.host.backup.home_files import LEFT_ALONE, REBUILT, STATE_FILES, matches
+from meshd.host.backup.home_files import LEFT_ALONE, ROLLED_BACK, STATE_FILES, matches
 from meshd.host.backup.restore import declare_rollback, verify_backup
 from meshd.host.config import read_settings
 from meshd.scheduler.jobs.states import ResultRow
@@ -44,7 +44,7 @@ def test_a_backup_is_private_and_has_the_files_that_the_manual_lists(home: UsedH
     expected = {"meshd-backup.json", "store.snapshot"}
     for pattern, verdict in LISTED_FILES.items():
         name = pattern.replace("-*", "-12345678").replace("*", "-3")
-        assert matches(name, (*STATE_FILES, *REBUILT, *LEFT_ALONE)), name
+        assert matches(name, (*ROLLED_BACK, *LEFT_ALONE)), name
         if not (home.path / name).exists():
             (home.path / name).write_text("content")
         if verdict.startswith("yes"):
