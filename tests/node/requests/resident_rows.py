@@ -1,6 +1,7 @@
 """The rows of the requests about resident programs."""
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.node.requests import residents
@@ -13,11 +14,11 @@ from tests.node.requests.request_table import done, row
 SPEC = JobSpec("x", "command", (ShardSpec(command=("sleep", "50")),), resident=ResidentSpec())
 
 
-async def start(mesh, name="x", *, at="a", on="a", updates=False):
-    body = StartResident(name, msgpack.encode(SPEC), (mesh.id_of(on),), (on,), updates)
+async def start(mesh, name="x", *, at="a", on="a", updates=False, spec=SPEC):
+    body = StartResident(name, msgpack.encode(spec), (mesh.id_of(on),), (on,), updates)
     if updates:
-        return await mesh.ask(at, body, f"/residents/{name}/update", {"spec": SPEC, "nodes": [on]})
-    return await mesh.ask(at, body, "/residents", {"name": name, "spec": SPEC, "nodes": [on]})
+        return await mesh.ask(at, body, f"/residents/{name}/update", {"spec": spec, "nodes": [on]})
+    return await mesh.ask(at, body, "/residents", {"name": name, "spec": spec, "nodes": [on]})
 
 
 async def start_from_b(mesh):
@@ -40,6 +41,11 @@ async def resident_on_a_full_disk(mesh):
 async def resident_on_too_many_nodes(mesh):
     mesh.patch(residents, "NODES_MAX", 0)
     return await start(mesh)
+
+
+@row("bad-job", "is not a valid name of a service")
+async def resident_that_asks_a_service_with_an_invalid_name(mesh):
+    return await start(mesh, spec=replace(SPEC, resident=ResidentSpec(services=("a b",))))
 
 
 @row("no-candidates", "b cannot run this resident program", "ab", b={"allow_command": False})
