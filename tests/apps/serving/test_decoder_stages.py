@@ -27,6 +27,7 @@ from meshd.apps.serving.worker.decoder_stage import DecoderStage, sample_token
 from meshd.apps.serving.worker.frame_model import FrameModel
 from meshd.apps.serving.worker.main import _ModelHost
 from meshd.apps.serving.worker.tensors import pack_tensors, unpack_tensors
+from meshd.base.distribution import install_command
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.onnx import load_session
@@ -157,7 +158,8 @@ def test_without_the_extra_the_error_names_the_command() -> None:
         "import sys; sys.modules['safetensors'] = None; import meshd.apps.serving.models.checkpoint"
     )
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert "-m pip install huggingface-hub jinja2 llguidance safetensors tokenizers" in ended.stderr
+    packages = ("huggingface-hub", "jinja2", "llguidance", "safetensors", "tokenizers")
+    assert install_command(*packages) in ended.stderr
 
 
 @pytest.mark.parametrize("body", ["y = Relu(x)", "y = Softmax <axis = 0> (x)"])
