@@ -95,6 +95,8 @@ def shell_line(step: Step, out: Path) -> str:
 def fault_of(step: Step, code: int, printed: str) -> str | None:
     if counts := TEST_COUNTS.findall(step.shown):
         return None if TEST_COUNTS.findall(printed) == counts else "other outcomes of tests"
+    if step.typed.startswith("until "):  # the tries before the last one are meant to fail
+        printed = re.sub(r"\A(?:meshd: (?!warning:).*\n)+", "", printed)
     errors = ERROR.findall(step.shown)
     if ERROR.findall(printed) != errors or "Traceback" in printed:
         return "unexpected error, or none"

@@ -122,6 +122,14 @@ def test_a_page_may_show_failing_tests_if_as_many_fail() -> None:
     assert fault_of(step, 0, "...\n3 passed in 3.43s\n") == "other outcomes of tests"
 
 
+def test_only_a_loop_may_fail_before_it_succeeds() -> None:
+    error, path = "meshd: no route [no-route]\n", "path a > b\n"
+    loop = Step("until meshd route a b | grep b; do sleep 1; done", path)
+    assert fault_of(loop, 0, error + error + path) is None
+    assert fault_of(loop, 0, path + error) == "unexpected error, or none"
+    assert fault_of(Step("meshd route a b", path), 0, error + path) == "unexpected error, or none"
+
+
 def test_a_command_in_another_terminal_runs_until_ctrl_c(tmp_path: Path) -> None:
     server = (
         "import os, signal; signal.signal(signal.SIGINT, lambda *_: os._exit(3)); "
