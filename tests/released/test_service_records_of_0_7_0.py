@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 OLD_GUARDIAN = """
 import sys
 from msgspec import msgpack
-from meshd.scheduler.services.guarded.record import *
+from meshd.scheduler.jobs.guarded.record import *
 from protocols.jobspec import JobSpec, ShardSpec
 
 spec = JobSpec("x", "command", (ShardSpec(),), verify="dup", piped=True)
