@@ -106,8 +106,10 @@ def test_three_drivers_decide_alike(homes: Path) -> None:
         assert found.differences == []
         assert found.decisions == 90
         assert found.hop_apart_ns < (50 * MILLISECOND if driver == "real" else 1_000_000)
-    early = min(compare_outcomes(outcomes["heap"], outcomes["real"]).packets_ns)
-    assert early > -20 * MILLISECOND  # nothing is faster than light
+    # Nothing is faster than light. Latencies cannot show that: a packet that a busy machine sends
+    # late waits less for its contact.
+    for simulated, real in zip(outcomes["heap"].packets, outcomes["real"].packets, strict=True):
+        assert real.arrived_at > simulated.arrived_at - 20 * MILLISECOND
     assert list(homes.iterdir()) == []
 
 
