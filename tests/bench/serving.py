@@ -30,6 +30,7 @@ from meshd.demo.constellation import EPOCH
 from meshd.demo.served_models import ask_chat, stream_demo
 from meshd.examples import DIGITS
 from meshd.host.adapters.clock import MissionClock, format_epoch, parse_instant
+from protocols.errors import MeshError
 from tests import patience
 from tests.bench.line import MESHD, Line, line
 from tests.cli.conftest import up
@@ -225,6 +226,7 @@ def _constellation(folder: Path) -> Iterator[dict[str, int]]:
         for name in CHAIN:  # The nodes know each other now, so the planned links suffice.
             london.post("/v1/disconnect", node=name)
         patience.until(partial(_reach_each_other, folder, by_plan=True), 60)
+        patience.until(partial(_chain_answers, london), 60)
         yield {name: each["pid"] for name, each in facts.items()}
     finally:
         for each in facts.values():
@@ -238,6 +240,16 @@ def _reach_each_other(folder: Path, *, by_plan: bool = False) -> bool:
     ):
         return False
     return all(sum(node["reachable"] for node in each.get("/v1/nodes")) == 4 for each in clients)
+
+
+def _chain_answers(london: Client) -> bool:
+    """Return whether `CHAIN` answers pings. A node is also reachable if its route must wait."""
+    try:
+        for name in CHAIN:
+            london.post("/v1/ping", node=name)
+    except MeshError:
+        return False
+    return True
 
 
 def _tunnel_with_light(folder: Path) -> Table:
