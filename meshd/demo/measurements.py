@@ -25,6 +25,7 @@ from meshd.demo.digits_job import DigitsJob, labels_of
 from meshd.demo.fleet import DaemonFleet
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.queries.answer import route_answer
+from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, ShardSpec
@@ -344,6 +345,9 @@ class FleetProbe:
     def kill_holder(self, job: JobView, spared: set[str]) -> tuple[str, int]:
         """Kill the satellite with the most running shards, breaking ties by undelivered results.
 
+        The holders say which shards still run. The coordinator hears of an end later, and a result
+        that is already on its way survives the kill.
+
         Args:
             job: The current state of the job.
             spared: The names of daemons that must not be killed.
@@ -352,14 +356,22 @@ class FleetProbe:
             The satellite's name and the number of shards that it held, or ("", 0) if no eligible
                 satellite holds any.
         """
-        running = self._holders(job, Phase.HELD)
-        undelivered = self._holders(job, Phase.FINISHED)
-        names = sorted({*running, *undelivered} & self.daemons.keys() - spared)
+        held = self._holders(job, Phase.HELD) + self._holders(job, Phase.FINISHED)
+        names = sorted(held.keys() & self.daemons.keys() - spared)
         if not names:
             return "", 0
-        victim = max(names, key=lambda name: (running[name], undelivered[name]))
+        victim = max(names, key=lambda name: (self._count_running(job, name), held[name]))
         self.fleet.kill(victim)
-        return victim, running[victim] + undelivered[victim]
+        return victim, held[victim]
+
+    def _count_running(self, job: JobView, name: str) -> int:
+        """Return how many of the job's accepted shards have not ended yet on the named daemon."""
+        return sum(
+            job_id == job.job
+            and job.rows[number].phase is Phase.HELD
+            and shard.state is not RunState.DONE
+            for (job_id, number, _), shard in self.daemons[name].node.scheduler.runner.view()
+        )
 
     def _holders(self, job: JobView, phase: Phase) -> Counter[str]:
         rows = [row for row in job.rows if row.phase is phase]
