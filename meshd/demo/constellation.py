@@ -60,8 +60,8 @@ class DemoFacts(msgspec.Struct, frozen=True):
 
 
 def held_environment(config: Config, slots: int | None = None) -> DaemonEnvironment:
-    """Return what a demo's daemons share, with a clock that waits at `EPOCH` for its release."""
-    clock = HeldClock(parse_instant(EPOCH), config.speed)
+    """Return what a demo's daemons share, with a clock that waits at its epoch for release."""
+    clock = HeldClock(parse_instant(config.epoch), config.speed)
     return DaemonEnvironment(clock, WorkerPool(slots, sandbox=Sandbox(config.sandbox)))
 
 

@@ -9,8 +9,8 @@ import trio
 
 from meshd.cli.demo_million import broken_promises, summary
 from meshd.daemon.planner import plan_source_of
-from meshd.demo.constellation import Demo
-from meshd.demo.million import CITIES, MillionFacts, run_million_demo
+from meshd.demo.constellation import Demo, held_environment
+from meshd.demo.million import CITIES, EPOCH, MillionFacts, run_million_demo
 from meshd.host.adapters.clock import parse_instant
 from meshd.host.config import Config
 from meshd.orbits.lattice import Lattice
@@ -44,3 +44,8 @@ def test_the_demo_delivers_its_job_over_a_repaired_path() -> None:
 def test_the_demo_refuses_a_constellation_that_it_cannot_show(words: tuple[str, ...]) -> None:
     run = meshd("demo", "--constellation", *words)
     assert run.code == 2 and "spacex-odc" in run.err
+
+
+def test_the_clock_waits_at_the_time_that_the_demo_announces() -> None:
+    config = Demo(lambda line: None).config("spacex-odc", CITIES, EPOCH)
+    assert held_environment(config).clock.now() == parse_instant(EPOCH)
