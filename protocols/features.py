@@ -144,6 +144,9 @@ V9 = "v9"
 V9_FEATURES = frozenset({"job.resident"})
 """The features of the job fields that release 0.9.0 added, for which `V9` stands."""
 
+V10 = "v10"
+"""Feature of a node of release 0.10.0 or later."""
+
 SANDBOX = "sandbox."
 """Prefix of the feature `sandbox.LEVEL`, which says how a daemon confines its commands."""
 
@@ -230,6 +233,7 @@ NODE_FEATURES = (
     V7,
     V8,
     V9,
+    V10,
 )
 """The features that the node code of this release supports, regardless of hardware."""
 

@@ -5,7 +5,7 @@ has one behaviour and never reads this number. An earlier recording therefore re
 first decision that has changed, and `meshsim replay` names the release that repeats it exactly.
 """
 
-REVISION = 9
+REVISION = 10
 """The revision that this code implements, and writes into new recordings."""
 
 RELEASE_OF_REVISION = {
@@ -17,5 +17,6 @@ RELEASE_OF_REVISION = {
     6: "0.6.0",
     7: "0.7.0",
     8: "0.8.0",
+    9: "0.9.0",
 }
 """The release that implements each earlier revision exactly. Revision 1 was never released."""

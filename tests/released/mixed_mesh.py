@@ -41,6 +41,7 @@ RELEASES = {
     "0.6.0": Release("763bbea8", "meshd-orbit", "meshd.host.adapters.compiler", "0.6.0"),
     "0.7.0": Release("91ba71a8", "meshd-orbit", "meshd.host.adapters.compiler", "0.7.0"),
     "0.8.0": Release("80c7031f", "meshd-orbit", "meshd.host.adapters.compiler", "0.8.0"),
+    "0.9.0": Release("337fe248", "meshd-orbit", "meshd.host.adapters.compiler", "0.9.0"),
 }
 
 *_, LATEST = RELEASES
