@@ -100,6 +100,16 @@ def test_first_result_stays() -> None:
     assert messages(stranger) == [(C, ResultUnavailable(J, 0, 2, "already-settled"))]
 
 
+def test_a_repeated_announcement_is_answered_only_after_another_write() -> None:
+    """The first write may still wait for the disk, and an answer from memory would overtake it."""
+    sink = make_sink()
+    sink.on_ready(LEADER, ready(), T0)
+    first_write, *_ = sink.on_blob_stored(OUT, T0)
+    write, answer = sink.on_ready(LEADER, ready(), T0 + SECOND)
+    assert write == first_write
+    assert messages([answer]) == [(LEADER, ResultStored(J, 0, 1, OUT, 12))]
+
+
 def test_two_shards_with_the_same_bytes_are_two_results() -> None:
     sink = make_sink()
     sink.on_ready(LEADER, ready(shard=0), T0)

@@ -190,7 +190,8 @@ class Sink:
             return [*self._delete(key), *self.on_ready(scheduler, ready, now)]
         if row is not None and row.scheduler == home:
             # A rerun may have produced different bytes, but the first result stored is final.
-            return [self._stored(scheduler, ready, row, now)]
+            # Its row may still wait for the disk, so the answer follows another write of it.
+            return [self._keep(*key, row), self._stored(scheduler, ready, row, now)]
         if row is not None:
             return [self._unavailable(scheduler, ready, "already-settled", now)]
         if len(self.rows) + len(self.expected) >= RESULTS_MAX:
