@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 
+from meshd.base.pauses import STALL_NS
 from meshd.base.waits import REAL_TIME, Pace
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
@@ -21,9 +22,6 @@ LATE_MAX_NS = SECOND
 
 A process that was stopped or suspended once should not count as slow long afterwards.
 """
-
-STALL_NS = SECOND // 2
-"""Lateness of a timer, beyond the usual, which shows that the node was paused or its clock set."""
 
 TURNS = 20
 """Approximate number of event loop iterations for which a multi-hop message waits.

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.base.pauses import STALL_NS
 from meshd.base.waits import Backoff
 from meshd.core import (
     BlobDamaged,
@@ -184,7 +185,8 @@ class ResidentMember:
             is_refused = self._is_leaving or self._settings_refusal(row.origin, version.spec)
             return not is_refused and not self._context.holds.absent(version.cids)
 
-        copy = self.copies[row.origin, row.name] = Copy(Supervisor(row, can_run))
+        supervisor = Supervisor(row, can_run, self._context.pace.stretch(STALL_NS))
+        copy = self.copies[row.origin, row.name] = Copy(supervisor)
         return copy
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -203,10 +205,10 @@ class ResidentMember:
             return
         match event:
             case ResidentStarted(run=process.run):
-                process.started_at = process.heartbeat_at = now
+                copy.supervisor.on_started(process, now)
                 copy.log_reports = 0
             case ResidentHeartbeat(run=process.run):
-                process.heartbeat_at = now
+                copy.supervisor.on_heartbeat(process, now)
             case ResidentEnded(run=process.run):
                 copy.supervisor.on_ended(event.message, now)
                 copy.saved = None  # Its last output is stored, even if nothing else has changed.

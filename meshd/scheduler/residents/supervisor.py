@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import blake2b
 
+from meshd.base.pauses import PauseAwareTimer
 from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
@@ -24,6 +25,12 @@ CRASH_LOOP_FAILURES = 3
 STABLE_NS = 10 * MINUTE
 """Time for which a proven version must run before its earlier failures are forgotten."""
 
+WATCHDOG_CHECK = 0.6
+"""Share of a watchdog's time after which it checks for a pause of the daemon.
+
+A program that sends two heartbeats within that time, as is usual, thus costs no timer events.
+"""
+
 
 @dataclass(slots=True)
 class Process:
@@ -33,9 +40,15 @@ class Process:
     version: Version
     started_at: Instant | None = None
     """The time at which it began to run, or None while its files are being prepared."""
-    heartbeat_at: Instant = 0
-    """The time of its latest heartbeat, or of its start."""
     is_ending: bool = False
+    proof: PauseAwareTimer | None = None
+    """The time for which it must run to prove its version or clear its failures, if it must."""
+    watchdog: PauseAwareTimer | None = None
+    """The time within which it must send its next heartbeat, if it has a watchdog."""
+
+    @property
+    def timers(self) -> list[PauseAwareTimer]:
+        return [timer for timer in (self.proof, self.watchdog) if timer is not None]
 
 
 class Supervisor:
@@ -45,12 +58,17 @@ class Supervisor:
 
     Args:
         can_run: Returns whether a version's files are here, and the node's settings allow it.
+        stall_ns: The lateness of a timer which shows that the daemon did not run. Such time neither
+            proves a version nor fails it.
     """
 
-    def __init__(self, row: CopyRow, can_run: Callable[[Version], bool]) -> None:
+    def __init__(
+        self, row: CopyRow, can_run: Callable[[Version], bool], stall_ns: Duration
+    ) -> None:
         self.row = row
         self.process: Process | None = None
         self._can_run = can_run
+        self._stall_ns = stall_ns
         self._restart_at: Instant | None = None
         self._is_leaving = False
         self._effects: list[Effect] = []
@@ -81,22 +99,10 @@ class Supervisor:
         process = self.process
         if process is None:
             return self._restart_at
-        if process.started_at is None or process.is_ending:
+        if process.is_ending:
             return None
-        return self._hung_at(process) or self._healthy_at(process)
-
-    def _hung_at(self, process: Process) -> Instant | None:
-        """Return the time at which the watchdog expires, or None if the program has none."""
-        watchdog_s = process.version.settings.watchdog_s
-        return process.heartbeat_at + round(watchdog_s * SECOND) + 1 if watchdog_s else None
-
-    def _healthy_at(self, process: Process) -> Instant | None:
-        """Return when a run proves its version or clears its failures, or None if it need not."""
-        assert process.started_at is not None
-        if process.version == self.row.proven:
-            return process.started_at + STABLE_NS if self.row.failures else None
-        needed_ns = round(process.version.settings.healthy_after_s * SECOND)
-        return process.started_at + max(0, needed_ns - self.row.ran_ns)
+        times = (timer.next_deadline() for timer in process.timers)
+        return min((at for at in times if at is not None), default=None)
 
     # --- what happens to the program --------------------------------------------------------------
 
@@ -119,18 +125,39 @@ class Supervisor:
         if self.row.is_running:
             self._fail("its node crashed or lost power", now)
 
+    def on_started(self, process: Process, now: Instant) -> None:
+        """Start the timers of a process that has begun to run."""
+        process.started_at = now
+        if process.version != self.row.proven:
+            needed_ns = round(process.version.settings.healthy_after_s * SECOND)
+            process.proof = PauseAwareTimer(needed_ns - self.row.ran_ns, now, self._stall_ns)
+        elif self.row.failures:
+            process.proof = PauseAwareTimer(STABLE_NS, now, self._stall_ns)
+        self._reset_watchdog(process, now)
+
+    def on_heartbeat(self, process: Process, now: Instant) -> None:
+        """Reset the watchdog. Under one, only a heartbeat shows that the program still works."""
+        if process.watchdog and not process.is_ending:
+            self._reset_watchdog(process, now)
+            self._check_proof(process, now)
+
+    def _reset_watchdog(self, process: Process, now: Instant) -> None:
+        if limit_ns := round(process.version.settings.watchdog_s * SECOND):
+            interval_ns = round(limit_ns * WATCHDOG_CHECK)
+            process.watchdog = PauseAwareTimer(limit_ns + 1, now, self._stall_ns, interval_ns)
+
     def on_leaving(self, now: Instant) -> None:
         """Prepare for an orderly shutdown, which is no failure and keeps the time run."""
         self._is_leaving = True
         process = self.process
-        if process and process.started_at is not None and not process.is_ending:
-            self.row.ran_ns += now - process.started_at
+        if process and process.proof and not process.is_ending:
+            process.proof.advance(now)
+            self.row.ran_ns += process.proof.elapsed_ns
 
     def on_clock_step(self, by_ns: Duration) -> None:
         """Leave out a step of the clock, which must neither prove a version nor fail it."""
-        if self.process and self.process.started_at is not None:
-            self.process.started_at += by_ns
-            self.process.heartbeat_at += by_ns
+        for timer in self.process.timers if self.process else ():
+            timer.on_clock_step(by_ns)
 
     def on_ended(self, message: str, now: Instant) -> None:
         """Record the end of the process. Any end that was not asked for is a failure."""
@@ -180,17 +207,23 @@ class Supervisor:
         if self._is_leaving or not self.row.is_active or self._has_successor():
             self._end(process)
             return
-        if process.started_at is None:
+        if process.watchdog is None:
+            self._check_proof(process, now)
             return
-        hung_at = self._hung_at(process)
-        healthy_at = self._healthy_at(process)
-        # Under a watchdog, a program is known to have worked only until its latest heartbeat.
-        alive_at = now if hung_at is None else process.heartbeat_at - 1
-        if hung_at is not None and hung_at <= now:
+        for timer in process.timers:
+            timer.advance(now)
+        if process.watchdog.has_expired:
             limit_s = process.version.settings.watchdog_s
             self._fail(f"its watchdog got no heartbeat for {limit_s:g} s", now)
             self._end(process)
-        elif healthy_at is not None and healthy_at <= alive_at:
+
+    def _check_proof(self, process: Process, now: Instant) -> None:
+        """Accept the version of a process that works now, if it has run for long enough."""
+        if process.proof is None:
+            return
+        process.proof.advance(now)
+        if process.proof.has_expired:
+            process.proof = None
             self.row.proven = process.version
             self.row.failures = 0
 
