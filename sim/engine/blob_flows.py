@@ -405,7 +405,7 @@ class BlobFlows:
         size = fetch.size or 0
         left_bytes = flow.left_bytes
         code = "partial"
-        if not flow.source.blobs.verify(fetch.cid):
+        if flow.host.disk.hangs or not flow.source.blobs.verify(fetch.cid):
             self._fall_back(flow)
             return
         # The extra byte absorbs the rounding of rates and times.

@@ -21,6 +21,7 @@ from protocols.record import Body, Presence, Record, Signer, Statement, sign
 from protocols.types import HOUR, SECOND, Cid, Duration, Instant, LinkId, NodeId
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.medium import Link
+from sim.engine.sick_disk import SickDisk
 
 MILLION = 1_000_000
 """The denominator of clock drift, which is given in parts per million."""
@@ -125,7 +126,14 @@ class Disk:
     """Events held back until the first commit after a start is durable, or None after that."""
     failing: bool = False
     """Whether the next commit will fail with an I/O error, which stops the daemon."""
+    sickness: SickDisk | None = None
+    """The faults that hold up writes, or None if the disk is fast and has never had one."""
     backup: dict[str, bytes] = field(default_factory=dict)
+
+    @property
+    def hangs(self) -> bool:
+        """Whether no write finishes at present."""
+        return self.sickness is not None and self.sickness.hangs
 
     def back_up(self) -> None:
         """Save a copy of the current rows, which a rollback fault can restore."""
@@ -147,6 +155,8 @@ class Disk:
         Returns:
             The number of pending commits that survived, and the number that were lost.
         """
+        if self.sickness and self.sickness.refuses_commits:
+            random_value = 0
         survive = random_value % (len(self.unsynced) + 1)
         lost = len(self.unsynced) - survive
         for _ in range(survive):

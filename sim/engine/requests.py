@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from typing import Any, Protocol, TypeAlias
 
@@ -270,7 +271,13 @@ class NodeRequests:
     def on_answered(self, host: Host, answered: RequestAnswered) -> None:
         """Pass an answer on. As in a daemon, a result waits for the commits that have begun."""
         if host.disk.unsynced and isinstance(answered.outcome, RequestResult):
-            self._loop.call_after(self._commit_ns, self._receive, host, answered)
+            self._loop.call_after(self._commit_ns, self._receive_stored, host, answered)
+        else:
+            self._receive(host, answered)
+
+    def _receive_stored(self, host: Host, answered: RequestAnswered) -> None:
+        if host.disk.sickness:
+            host.disk.sickness.after_commits(partial(self._receive, host, answered))
         else:
             self._receive(host, answered)
 

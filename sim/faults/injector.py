@@ -90,8 +90,8 @@ class FaultInjector:
             Reboot: lambda action: self._each(action, lambda host: self._reboot(host, action)),
             FlipBit: self._flip_bits,
             FailCommit: lambda action: self._each(action, _fail_next_commit),
-            FillDisk: lambda action: self._each(action, lambda host: _fill(host, True)),
-            ClearDisk: lambda action: self._each(action, lambda host: _fill(host, False)),
+            FillDisk: lambda action: self._each(action, lambda host: self._fill(host, action)),
+            ClearDisk: lambda action: self._each(action, _clear_disk),
             Backup: lambda action: self._each(action, self._back_up),
             RestoreBackup: lambda action: self._each(action, self._restore_backup),
             Rollback: lambda action: self._each(action, self._roll_back),
@@ -226,6 +226,13 @@ class FaultInjector:
 
     # --- disks and results ----------------------------------------------------------------------
 
+    def _fill(self, host: Host, action: FillDisk) -> None:
+        host.waived.add("disk")
+        if action.how in ("blobs", "full"):
+            host.blobs.full = True
+        if action.how != "blobs":
+            self._simulator.sick_disk(host).add(action.how)
+
     def _flip_bits(self, action: FlipBit) -> None:
         for host in self._hosts(action.nodes):
             self.flip_bit(host, action.blob, action.name)
@@ -298,7 +305,7 @@ class FaultInjector:
         self._medium.impairments.clear()
         for host in simulator.hosts.values():
             host.disk.failing = False
-            _fill(host, False)
+            _clear_disk(host)
             _behave(host)
             self._resume(host)
             if host.clock is not None:
@@ -311,10 +318,10 @@ def _fail_next_commit(host: Host) -> None:
     host.disk.failing = True
 
 
-def _fill(host: Host, full: bool) -> None:
-    host.blobs.full = full
-    if full:
-        host.waived.add("disk")
+def _clear_disk(host: Host) -> None:
+    host.blobs.full = False
+    if host.disk.sickness:
+        host.disk.sickness.remove("full", "locked", "hangs")
 
 
 def _swallow(host: Host) -> None:

@@ -21,6 +21,7 @@ from sim.scenario.actions import (
     CrashAction,
     Cut,
     Drain,
+    FillDisk,
     Heal,
     Kill,
     Mend,
@@ -200,7 +201,7 @@ class ActiveFaults:
                 undone.append(target)
             elif kind in (Calm, Skew) and rest[-1] is not before[-1]:
                 resumed += self._resumed(rest[-1], target, step.at)
-            elif kind in (Mend, Resume, Behave) and len(rest) < len(before) and not _is_total(rest):
+            elif _is_weakened(kind, before, rest):
                 undone.append(target)
                 for each in rest:
                     resumed += self._resumed(each, target, step.at)
@@ -252,6 +253,17 @@ def _limited_to(action: Action, targets: Sequence[_Target]) -> Sequence[Action]:
     if isinstance(action, NodeAction) and not link_ends(action):
         return [replace(action, nodes=tuple(name for (name,) in targets))]
     return [action]
+
+
+def _is_weakened(kind: type, before: list[_Begun], rest: list[_Begun]) -> bool:
+    """Return whether the faults that remain on a target may do less than those before did."""
+    if kind in (Mend, Resume, Behave):
+        return len(rest) < len(before) and not _is_total(rest)
+    return _disk_faults(rest) != _disk_faults(before)
+
+
+def _disk_faults(faults: Iterable[_Begun]) -> set[str]:
+    return {fault.how for fault, _ in faults if isinstance(fault, FillDisk)}
 
 
 def _is_total(faults: Iterable[_Begun]) -> bool:

@@ -250,15 +250,26 @@ class FailCommit(NodeAction, frozen=True, kw_only=True, tag="fail-commit"):
     """
 
 
+DiskFault: TypeAlias = Literal["blobs", "full", "locked", "hangs"]
+"""The way in which a `fill-disk` keeps a disk from being written."""
+
+
 class FillDisk(TemporaryNodeAction, frozen=True, kw_only=True, tag="fill-disk"):
-    """A fault that fills the disks of the selected nodes, so that they cannot store blobs."""
+    """A fault that keeps the selected nodes from writing to their disks. Their links stay up."""
+
+    how: DiskFault = "blobs"
+    """What fails. With "blobs", only blobs are refused, and rows are still committed.
+
+    A "full" disk refuses blobs and commits, and a "locked" database refuses each commit after 5 s.
+    A disk that "hangs" finishes no write. Commits wait in order until the fault ends.
+    """
 
     def undo(self) -> ClearDisk:
         return ClearDisk(nodes=self.nodes)
 
 
 class ClearDisk(NodeAction, frozen=True, kw_only=True, tag="clear-disk"):
-    """An action that ends a `fill-disk` fault, so that the nodes can store blobs again."""
+    """An action that ends a `fill-disk` fault, so that the nodes can write again."""
 
 
 BlobKind: TypeAlias = Literal["any", "file", "program", "result"]

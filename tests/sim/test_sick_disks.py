@@ -1,0 +1,108 @@
+"""Tests that a simulated disk fails as harshly as a daemon's, and is judged by the same rule."""
+
+from __future__ import annotations
+
+import pytest
+
+from meshd.core import StoreChanged
+from meshd.daemon import driver
+from protocols.types import SECOND
+from sim.engine.sick_disk import RETRY_COMMIT_NS, SickDisk
+from sim.world import World
+from tests.sim.test_overlapping_faults import fault, observed
+
+
+class Bench:
+    """A `SickDisk` without a node, which logs in seconds what it completes and reports."""
+
+    def __init__(self, *faults, write_s=0, is_needed=False):
+        self.world = world = World(1, start=0)
+        self.log = []
+        self.disk = SickDisk(
+            lambda: world.now, world.call_after, lambda: is_needed, self.note, write_s * SECOND
+        )
+        for each in faults:
+            self.disk.add(each)
+
+    def note(self, what):
+        what = what.code or "sound" if isinstance(what, StoreChanged) else what
+        self.log.append((self.world.now / SECOND, what))
+
+    def commit(self, *names):
+        for name in names:
+            self.disk.commit(lambda name=name: self.note(name))
+
+    def until(self, time_s):
+        self.world.run_until(time_s * SECOND)
+        log, self.log = self.log, []
+        return log
+
+
+def test_the_delays_are_those_of_a_daemon():
+    assert RETRY_COMMIT_NS / SECOND == driver.RETRY_COMMIT_S
+
+
+@pytest.mark.parametrize(
+    ("how", "verdict"),
+    [("full", (0, "disk-full")), ("locked", (5, "store-locked")), ("hangs", (8, "store-stalled"))],
+)
+def test_commits_wait_in_order_until_the_fault_ends(how, verdict):
+    bench = Bench(how)
+    bench.commit("first", "second")
+    assert bench.until(30.25) == [verdict]
+    bench.disk.remove(how)
+    bench.commit("third")
+    log = bench.until(60)
+    assert [what for _, what in log] == ["first", "second", "third", "sound"]
+    assert log[2][0] <= 30.75
+    assert not list(bench.world.queue.pop_until(10_000 * SECOND))
+
+
+def test_a_short_lock_only_delays_a_commit():
+    bench = Bench("locked")
+    bench.commit("row")
+    assert bench.until(3) == []
+    bench.disk.remove("locked")
+    assert bench.until(30) == [(3, "row")]
+
+
+@pytest.mark.parametrize(("how", "verdict"), [("full", "disk-full"), ("hangs", "store-stalled")])
+def test_only_a_node_that_needs_its_disk_probes_it(how, verdict):
+    assert Bench(how).until(60) == []
+    assert [what for _, what in Bench(how, is_needed=True).until(60)] == [verdict]
+
+
+def test_a_hanging_write_holds_the_blob_effects_behind_it_and_is_noticed():
+    bench = Bench("hangs")
+    for name in ("read", "write", "later read"):
+        bench.disk.access_blobs(lambda name=name: bench.note(name), is_write=name == "write")
+    assert bench.until(30) == [(0, "read"), (10, "store-stalled")]
+    bench.disk.remove("hangs")
+    assert bench.until(30) == [(30, "write"), (30, "later read")]
+
+
+@pytest.mark.parametrize("write_s", [1, 3, 6])
+def test_a_slow_disk_commits_in_groups_and_is_not_called_sick(write_s):
+    bench = Bench(write_s=write_s, is_needed=True)
+    bench.commit("a", "b", "c")
+    assert bench.until(600) == [(write_s, "a"), (2 * write_s, "b"), (2 * write_s, "c")]
+
+
+def faults_of(runner, host):
+    return host.blobs.full, sorted(host.disk.sickness.faults)
+
+
+def test_overlapping_kinds_each_last_for_their_own_duration():
+    timeline = [
+        fault("fill-disk", "b", 1, 5, how="full"),
+        fault("fill-disk", "b", 3, 9, how="hangs"),
+    ]
+    found = observed(timeline, faults_of, 2, 4, 6, 10)
+    assert found == [(True, ["full"]), (True, ["full", "hangs"]), (False, ["hangs"]), (False, [])]
+
+
+@pytest.mark.parametrize("how", ["full", "locked", "hangs"])
+def test_a_node_starts_only_when_its_disk_is_sound_again(how):
+    timeline = [fault("fill-disk", "b", 1, 20, how=how), fault("kill", "b", 3, 5)]
+    is_up = observed(timeline, lambda _, host: host.node is not None, 2, 19, 22)
+    assert is_up == [True, False, True]
