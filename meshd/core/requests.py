@@ -10,12 +10,14 @@ import msgspec
 from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.core.job_requests import JobRequest
 from meshd.core.operator_requests import OperatorRequest
-from meshd.core.service_calls import CallService
+from meshd.core.service_calls import CallService, ConfirmLeadership
 from meshd.core.started_services import ListStartedServices
 from protocols.errors import InputError
 from protocols.types import Cid
 
-UserRequest: TypeAlias = JobRequest | OperatorRequest | CallService | ListStartedServices
+UserRequest: TypeAlias = (
+    JobRequest | OperatorRequest | CallService | ConfirmLeadership | ListStartedServices
+)
 """Anything that a user can ask a node to do."""
 
 

@@ -9,7 +9,7 @@ import msgspec
 
 from meshd.core.answers import RequestResult
 from protocols.service import ReportedTurn, ServiceCall, ServiceStatus
-from protocols.types import Cid, NodeId
+from protocols.types import Cid, JobId, NodeId
 
 
 class CallService(msgspec.Struct, frozen=True, tag="CallService"):
@@ -60,6 +60,15 @@ class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
     """The recent turns, oldest first, for "logs"."""
     spec: bytes = b""
     """The encoded `JobSpec` of a turn for "program", or the one that an "update" has replaced."""
+
+
+class ConfirmLeadership(msgspec.Struct, frozen=True, tag="ConfirmLeadership"):
+    """A request to wake some groups that this node leads, and to wait briefly for their quorums.
+
+    Afterwards, their statuses call this node the leader only if it has not been replaced.
+    """
+
+    groups: tuple[JobId, ...]
 
 
 @dataclass(frozen=True, slots=True)

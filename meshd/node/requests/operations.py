@@ -20,13 +20,14 @@ from meshd.core.operator_requests import (
     StopStanding,
 )
 from meshd.core.residents import RemoveResident, StartResident, StopResident
-from meshd.core.service_calls import CallService
+from meshd.core.service_calls import CallService, ConfirmLeadership
 from meshd.core.started_services import ListStartedServices
 from meshd.node.requests import (
     drains,
     outages,
     residents,
     service_calls,
+    service_search,
     services,
     standing,
     started_services,
@@ -46,6 +47,7 @@ PROCEDURES: dict[type, Callable[[RequestContext, Any], Procedure[RequestResult]]
     AskService: services.ask,
     StopService: services.stop,
     CallService: service_calls.call_service,
+    ConfirmLeadership: service_search.confirm_leadership,
     ListStartedServices: started_services.list_started,
     PlanOutage: outages.plan,
     CancelOutages: outages.cancel,

@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from meshd.base.names import some_names
-from meshd.core.service_calls import ServiceCalled
+from meshd.core.answers import RequestResult
+from meshd.core.service_calls import ConfirmLeadership, ServiceCalled
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.procedure import Procedure, WaitUntil
 from protocols.errors import InputError
@@ -233,6 +234,19 @@ class ServiceSearch:
             return guardian.node
         sites = self._directory.geometry.locators([guardian.site])
         return next(map(site_address, sites), guardian.node)
+
+
+def confirm_leadership(
+    context: RequestContext, request: ConfirmLeadership
+) -> Procedure[RequestResult]:
+    """Search for some services at this node alone, which answers once their leaders are sure."""
+    sender = context.node.service_calls.caller
+    calls = []
+    for group in request.groups:
+        calls.append(ServiceCall(sender.next_number(context.clock.now()), "find", group))
+        yield ServiceCalled((context.me,), calls[-1])
+    yield WaitUntil(lambda: all(map(sender.replies_to, calls)), SURVEY_S)
+    return RequestResult()
 
 
 def advertisers_of(context: RequestContext, name: str) -> list[NodeId]:
