@@ -39,7 +39,7 @@ from meshd.apps.serving.model_calls import (
 from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import model_worker_with
 from meshd.base.waits import Backoff
-from meshd.daemon.applications.streams import real_now
+from meshd.host.adapters.timeouts import real_now
 from protocols import abilities
 from protocols.errors import InputError, MeshError
 from protocols.serve import MODEL_STAGES_MAX, CacheMiss, DropCache, Rejected, SampledToken, Step

@@ -28,9 +28,9 @@ from meshd.apps.serving.model_workers import PATIENCE_NS
 from meshd.apps.serving.schema import PLACES_MAX, REPLICAS_MAX
 from meshd.core import BlobsHeld, BlobWanted, Note, OwnerKind
 from meshd.core.trust.revoked_certificates import is_covered
-from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
+from meshd.host.adapters.timeouts import real_now
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.placement.succession import Place
 from protocols import abilities

@@ -15,8 +15,8 @@ from meshd.apps.serving.gateway import Gateway, ModelClient, SessionReply
 from meshd.apps.serving.logic.choice import serving_nodes
 from meshd.apps.serving.logic.frame_session import ClientFrame, FrameSession
 from meshd.apps.serving.schema import FrameAnswer, FramesRequest
-from meshd.daemon.applications.streams import real_now
 from meshd.daemon.tasks import task_group
+from meshd.host.adapters.timeouts import real_now
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import InputError, MeshError
 from protocols.serve import TENSORS_BYTES_MAX, Infer, Inferred, Rejected

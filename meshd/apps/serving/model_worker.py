@@ -15,6 +15,7 @@ import msgspec
 import trio
 
 from meshd.apps.serving.model_calls import CALL_BYTES_MAX, Call, Reply
+from meshd.host.adapters.timeouts import move_on_after_running
 from meshd.host.workers.process import worker_environment
 from meshd.host.workers.sandbox.launcher import worker_command
 from meshd.host.workers.sandbox.policy import Sandbox
@@ -53,7 +54,7 @@ class ModelWorker:
                 seconds. The worker must not be used after that.
         """
         async with self._lock:
-            with trio.move_on_after(within_s):
+            with move_on_after_running(within_s):
                 try:
                     return await self._exchange(delimited(msgspec.msgpack.encode(call)))
                 except (OSError, trio.ClosedResourceError):

@@ -16,8 +16,8 @@ from meshd.apps.serving.logic.failover import ControllerGroup
 from meshd.apps.serving.logic.tombstones import NAME_CONFLICT
 from meshd.apps.serving.model_names import published_models
 from meshd.core import Note
-from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.timeouts import real_now
 from protocols.serve import ControlTerm, Locate, ModelSpec, Usage
 from protocols.types import SECOND, Instant, NodeId
 

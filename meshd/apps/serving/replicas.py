@@ -24,8 +24,8 @@ from meshd.apps.serving.model_calls import (
 from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import MODEL_FILE, model_worker_with
 from meshd.core import ReplicaLoadChanged
-from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.timeouts import real_now
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
 from meshd.host.workers.accelerators import serving_accelerators
 from protocols.bounds import TEXT_MAX

@@ -16,6 +16,7 @@ from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
 from meshd.daemon.applications.opening_log import OPENINGS_FILE, OpeningLog
 from meshd.daemon.context import DaemonContext
+from meshd.host.adapters.timeouts import real_now
 from meshd.network.forwarding.batching import SMALL_BYTES
 from meshd.network.forwarding.lanes import Lane
 from meshd.network.streams.admission import Admission, may_reopen
@@ -89,11 +90,6 @@ Acceptor = Callable[["MeshStream", Target], Awaitable[None]]
 
 Links = tuple[tuple[NodeId, NodeId], ...]
 """A set of links, each given by the nodes at its two ends."""
-
-
-def real_now() -> Instant:
-    """Return trio's monotonic clock in nanoseconds. This is real time, not mission time."""
-    return round(trio.current_time() * SECOND)
 
 
 class MeshStream:

@@ -21,6 +21,7 @@ import trio
 
 from meshd.base.distribution import installed_version
 from meshd.host.adapters.blob_store import name_file
+from meshd.host.adapters.timeouts import move_on_after_running
 from meshd.host.workers.pipe import BAD_MODULE_STATUS
 from meshd.host.workers.process import worker_environment
 from meshd.host.workers.sandbox.launcher import worker_command
@@ -108,7 +109,7 @@ class CompiledModules:
     async def _compile(self, key: str, parts: Sequence[Path], *, counted: bool) -> Path:
         partial = self.folder / f"{key}.{_PARTIAL}"
         try:
-            with contextlib.ExitStack() as files, trio.move_on_after(COMPILE_S_MAX) as timeout:
+            with contextlib.ExitStack() as files, move_on_after_running(COMPILE_S_MAX) as timeout:
                 sources = [files.enter_context(part.open("rb")).fileno() for part in parts]
                 confinement = self._sandbox.for_runtime(Path(__file__).parent, may_write=False)
                 arguments = ("fuel" if counted else "plain", *map(str, sources))

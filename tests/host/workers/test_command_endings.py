@@ -159,3 +159,14 @@ async def test_servers_beside_each_other_are_warned_or_kept_apart(
         node.order(kind="command", command=(*program, "0", "50"))
     await node.logs("--network none")
     assert "warning" not in node.log_of(first)
+
+
+@pytest.mark.long
+async def test_a_pause_does_not_count_towards_the_time_limit(harness: WorkerHarness) -> None:
+    script = "echo ready >&2; for n in 1 2 3 4 5 6 7 8 9 10; do sleep 0.1; done"
+    run = harness.order(kind="command", command=("sh", "-c", script), wall_ns=3 * SECOND)
+    await harness.logs("ready")
+    harness.workers.set_paused(paused=True)
+    await trio.sleep(3.5)
+    harness.workers.set_paused(paused=False)
+    assert (await harness.answer(run)).code == "ok"

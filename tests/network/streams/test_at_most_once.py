@@ -13,8 +13,9 @@ import trio
 from meshd.base.waits import REAL_TIME
 from meshd.core import PayloadArrived
 from meshd.daemon.applications import opening_log, streams
-from meshd.daemon.applications.streams import MeshStream, MeshStreams, real_now
+from meshd.daemon.applications.streams import MeshStream, MeshStreams
 from meshd.daemon.laboratory import Laboratory
+from meshd.host.adapters.timeouts import real_now
 from meshd.network.streams import admission
 from meshd.orbits.geometry import PlanGeometry
 from meshd.routing.directory import Directory

@@ -24,6 +24,7 @@ import wasmtime
 from wasmtime import ExitTrap, Module, Store, Trap, TrapCode, WasiConfig, WasmtimeError, component
 from wasmtime.component import Component
 
+from meshd.base.pauses import STALL_NS, PauseAwareTimer
 from meshd.core import RunShard
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.answers import answers_environment
@@ -162,8 +163,8 @@ class _Alarm:
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self._run: tuple[wasmtime.Engine, float, FileWatch] | None = None
-        """The engine, the deadline and the file limits of the module that is running."""
+        self._run: tuple[wasmtime.Engine, PauseAwareTimer, FileWatch] | None = None
+        """The engine, the time limit and the file limits of the module that is running."""
         self._is_idle = False
         self._exceeded: MeshError | None = None
         threading.Thread(target=self._watch, daemon=True).start()
@@ -171,8 +172,9 @@ class _Alarm:
     @contextmanager
     def watching(self, engine: wasmtime.Engine, seconds: float, files: FileWatch) -> Iterator[None]:
         """Interrupt the code in `engine` after `seconds`, or when `files` raises its error."""
+        limit = PauseAwareTimer(round(seconds * SECOND), time.monotonic_ns(), interval_ns=STALL_NS)
         with self._changed:
-            self._run = (engine, time.monotonic() + seconds, files)
+            self._run = (engine, limit, files)
             self._exceeded = None
             if self._is_idle:
                 self._changed.notify()
@@ -194,14 +196,15 @@ class _Alarm:
                 self._changed.wait(SAMPLE_S)
                 if self._run is None:
                     continue
-                engine, deadline, files = self._run
+                engine, limit, files = self._run
+                limit.advance(time.monotonic_ns())
                 try:
                     files.sample()
                 except MeshError as error:
                     self._exceeded = error
                 except (MemoryError, OSError):  # the module has used up what this process may have
                     pass
-                if self._exceeded is not None or time.monotonic() >= deadline:
+                if self._exceeded is not None or limit.has_expired:
                     engine.increment_epoch()
 
 
