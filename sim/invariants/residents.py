@@ -7,17 +7,22 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 
+from meshd.base.pauses import STALL_NS
 from meshd.core import (
     Effect,
+    Leaving,
     Persist,
     ResidentCommanded,
     ResidentEnded,
+    ResidentStarted,
     RunResident,
 )
 from meshd.core.residents import ResidentView, StopResident
-from protocols.types import Cid, NodeId
+from meshd.host.adapters.clock import STEP_MIN_NS
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
+from sim.engine.modelled_residents import is_modelled
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import Invariant, Step, require
 from sim.invariants.leftovers import waive_lost_files
@@ -30,6 +35,15 @@ ONE_COPY = "a node runs at most one copy of a resident program"
 
 CONVERGED = "a node runs the ordered version, has rolled back, or waits for a canary"
 """The name of the main invariant that `ResidentRollouts` checks."""
+
+TRUE_PROOF = "a version is proven only by the time that it has really run"
+"""The name of the invariant against which `ResidentRollouts` checks each proof."""
+
+CLOCK_ERROR = 0.02
+"""Share of a proof's time that a node may gain from a drift that the checker has not sampled."""
+
+UNNOTICED_NS = STALL_NS + STEP_MIN_NS
+"""Time that a proof may gain from a pause and a step of the clock that are too small to notice."""
 
 TRIALS_MAX = 3
 """Number of failures after which the manual promises the rollback of an unproven version."""
@@ -68,6 +82,10 @@ class _History:
     starts: Counter[int] = field(default_factory=Counter)
     """The number of times that each version was started."""
     proven: set[int] = field(default_factory=set)
+    on_trial_since: Instant | None = None
+    """The true time at which the latest run began, while that may still prove its version."""
+    clock_rate: float = 1.0
+    """The highest rate at which the node's clock has been seen to run during a trial."""
 
 
 class ResidentRollouts(Invariant):
@@ -75,9 +93,10 @@ class ResidentRollouts(Invariant):
 
     A node runs the latest version, has rolled it back after failures, or is held behind a canary
     that has not proven it. A program ends if it is stopped or its origin revoked, and only then.
+    Each proof is checked against the true time for which the process has worked.
     """
 
-    triggers = (ResidentEnded, Persist)
+    triggers = (ResidentStarted, ResidentEnded, Leaving, Persist)
     effect_triggers = (RunResident,)
 
     def __post_init__(self) -> None:
@@ -86,6 +105,8 @@ class ResidentRollouts(Invariant):
         """The nodes at which a user has stopped a program, each with that program's name."""
         self._forgetful: set[NodeId] = set()
         """The nodes whose disks have been wiped or restored."""
+        self._kept_ns: Counter[tuple[NodeId, str, int]] = Counter()
+        """The time that runs had worked at orderly shutdowns, by node, program and version."""
         self._is_lost: Callable[[Iterable[Cid]], bool] = lambda cids: False
         """A test of whether a waiver excuses the lack of some files, which recovery sets."""
 
@@ -98,6 +119,7 @@ class ResidentRollouts(Invariant):
         self.reached["a resident program was updated"] += effect.version > history.latest.version
         history.latest = effect
         history.is_alive = True
+        history.on_trial_since = None
         history.starts[effect.version] += 1
 
     def after_event(self, host: Host, step: Step) -> None:
@@ -107,11 +129,33 @@ class ResidentRollouts(Invariant):
                     self._stops.add((host.id, name))
         histories = self._histories[host.id]
         for history in histories.values():
+            self._check_proof(host, history, step)
             if isinstance(step.event, ResidentEnded) and step.event.run == history.latest.run:
                 history.is_alive = False
         for copy in host.running.residents.member.views(step.local_time) if histories else ():
             if copy.nodes[0].state == "running" and copy.name in histories:
                 histories[copy.name].proven.add(copy.nodes[0].version)
+
+    def _check_proof(self, host: Host, history: _History, step: Step) -> None:
+        """Check that a run has worked for long enough, if its node has just accepted it."""
+        run = history.latest
+        is_proven = _is_proven_at(host, run)
+        if isinstance(step.event, ResidentStarted) and step.event.run == run.run and not is_proven:
+            history.on_trial_since = step.now
+        if history.on_trial_since is None or not history.is_alive:
+            return
+        rate = (host.local_time(step.now + SECOND) - host.local_time(step.now)) / SECOND
+        history.clock_rate = max(history.clock_rate, rate)
+        key = (host.id, run.program, run.version)
+        true_ns = _worked_ns(run, step.now - history.on_trial_since)
+        worked_ns = self._kept_ns[key] + round(true_ns * history.clock_rate)
+        if is_proven:
+            needed_ns = run.settings.healthy_after_s * SECOND * (1 - CLOCK_ERROR) - UNNOTICED_NS
+            require(worked_ns >= needed_ns, TRUE_PROOF, host.name, run.run, worked_ns / SECOND)
+            history.on_trial_since = None
+        elif isinstance(step.event, Leaving):
+            self._kept_ns[key] = worked_ns
+            history.on_trial_since = None
 
     def on_killed(self, host: Host) -> None:
         for history in self._histories[host.id].values():
@@ -195,6 +239,25 @@ class ResidentRollouts(Invariant):
         if host.id in self._forgetful:  # Its trials may have come before its backup.
             return host.running.residents.member.copies[copy.origin, copy.name].row.is_rejected
         return copy.version in history.starts and history.latest.version in history.proven
+
+
+def _is_proven_at(host: Host, run: RunResident) -> bool:
+    """Return whether a node takes the version of a run to be proven."""
+    rows = (copy.row for copy in host.running.residents.member.installed())
+    proven = next((row.proven for row in rows if row.program == run.program), None)
+    return proven is not None and proven.number == run.version
+
+
+def _worked_ns(run: RunResident, age_ns: Duration) -> Duration:
+    """Return for how much of its age a process has worked, whatever its node has noticed.
+
+    A hang counts as work if there is no watchdog, because nothing could reveal it.
+    """
+    if not is_modelled(run):
+        return age_ns
+    behaviour, fails_after_ns = run.shard.command[1:3]
+    fails = behaviour == "crash" or (behaviour == "hang" and run.settings.watchdog_s > 0)
+    return min(age_ns, int(fails_after_ns)) if fails else age_ns
 
 
 def _files_of(host: Host, copy: ResidentView) -> Iterable[Cid]:

@@ -1,5 +1,6 @@
 """Planted bugs in the supervision and the rollout of resident programs."""
 
+from meshd.base.pauses import PauseAwareTimer
 from meshd.scheduler.residents.rollout import Rollout
 from meshd.scheduler.residents.supervisor import Supervisor
 from sim.fuzz.residents import RESIDENTS_FIRST_SEED
@@ -23,6 +24,15 @@ def resident_exit_not_awaited(original):
 @mutant("a failing update is never rolled back", Supervisor, "_should_roll_back", among=UPDATES)
 def bad_update_kept(original):
     return lambda self: False
+
+
+@mutant("a pause of the daemon proves a version", PauseAwareTimer, "advance", among=UPDATES)
+def pause_proves_version(original):
+    def advance(self, now):
+        self.elapsed_ns += now - self._checked_at
+        self._checked_at = now
+
+    return advance
 
 
 @mutant("a canary's proof releases no other node", Rollout, "_has_proven", among=UPDATES)
