@@ -25,6 +25,7 @@ from sim.engine.blob_store import NoRoomError
 from sim.engine.event_queue import Callback
 from sim.engine.host import Host
 from sim.engine.repeated_bytes import Content
+from sim.engine.sick_disk import STORE_TIMEOUT_NS, is_sick
 
 Answer: TypeAlias = RequestResult | RequestRefusal
 
@@ -49,7 +50,7 @@ JOINING_CODES = (
 )
 """The codes of the refusals that can end when a node hears of more nodes."""
 
-UNDECIDED_CODES = ("time-out", "outcome-unknown", "not-durable")
+UNDECIDED_CODES = ("time-out", "outcome-unknown", "not-durable", "not-stored")
 """The codes of the answers that leave open whether a request has taken effect."""
 
 SOURCE_DOWN = RequestRefusal("source-down", "the node is not running")
@@ -116,6 +117,8 @@ class PendingRequest:
     made_at: Instant
     patience_ns: Duration = 0
     """The result of `ClientRequest.patience_at` when the request was last sent."""
+    sent_at: Instant = 0
+    """The time at which the request was last sent."""
     blobs: Mapping[Cid, Content] = field(default_factory=dict)
     repeat: Callable[[Duration], None] = lambda delay_ns: None
     """The driver's function that sends the request again after a delay."""
@@ -250,7 +253,26 @@ class NodeRequests:
             has_orbits=bool(host.config.lattice) or PlanGeometry(loop.plan).has_orbits
         )
         self.open.setdefault(host.index, {})[pending.number] = pending
+        pending.sent_at = loop.now
+        if host.disk.sickness:
+            self.watch_store(host, pending)
         self._arrive(host, RequestMade(pending.number, body, request.caller, facts))
+
+    def watch_store(self, host: Host, pending: PendingRequest) -> None:
+        """Check at a daemon's intervals whether an open request waits for a sick disk."""
+        delay_ns = STORE_TIMEOUT_NS - (self._loop.now - pending.sent_at) % STORE_TIMEOUT_NS
+        self._loop.call_after(delay_ns, self._check_stored, host, pending, pending.sent_at)
+
+    def _check_stored(self, host: Host, pending: PendingRequest, sent_at: Instant) -> None:
+        if pending.number not in self.open.get(host.index, ()) or pending.sent_at != sent_at:
+            return
+        blockage = host.disk.sickness and host.disk.sickness.blockage(host.name)
+        if blockage and not host.is_paused:
+            waits = "The request waits in memory, and is carried out unless the node stops first"
+            refusal = RequestRefusal("not-stored", f"{blockage.message}. {waits}")
+            self._receive(host, RequestAnswered(pending.number, refusal))
+        else:
+            self.watch_store(host, pending)
 
     def _upload(self, host: Host, blobs: Mapping[Cid, Content]) -> None:
         for cid, data in blobs.items():
@@ -270,7 +292,11 @@ class NodeRequests:
 
     def on_answered(self, host: Host, answered: RequestAnswered) -> None:
         """Pass an answer on. As in a daemon, a result waits for the commits that have begun."""
-        if host.disk.unsynced and isinstance(answered.outcome, RequestResult):
+        outcome = answered.outcome
+        if host.disk.unsynced and (
+            isinstance(outcome, RequestResult)
+            or (is_sick(host.disk.sickness) and outcome.code in UNDECIDED_CODES)
+        ):
             self._loop.call_after(self._commit_ns, self._receive_stored, host, answered)
         else:
             self._receive(host, answered)

@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any, Literal, TypeAlias
 
 from meshd.core import StoreChanged
-from meshd.core.disk_monitor import PROBE_NS, DiskMonitor
+from meshd.core.disk_monitor import PROBE_NS, STALLED, DiskMonitor
+from meshd.core.ports import StoreBlocked
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 Sickness: TypeAlias = Literal["full", "locked", "hangs"]
@@ -26,6 +27,16 @@ LOCK_TIMEOUT_NS = 5 * SECOND
 
 RETRY_COMMIT_NS = 500 * MILLISECOND
 """Delay before a refused commit is retried, as in a daemon."""
+
+STORE_TIMEOUT_NS = 15 * SECOND
+"""Interval at which a waiting request fails with "not-stored" if the disk is sick."""
+
+SYMPTOMS = {
+    "disk-full": "is full",
+    "store-locked": "has a database that another program has locked",
+    STALLED: "does not finish its writes",
+}
+"""The words that describe a disk for each code of its monitor."""
 
 SLOW_COMMIT_NS = SECOND
 """Duration of a commit from which on a disk is monitored even without a fault."""
@@ -91,6 +102,16 @@ class SickDisk:
         """The cause for which the monitor calls the disk sick, or "" if it does not."""
         return self._process.monitor.code
 
+    def blockage(self, name: str) -> StoreBlocked | None:
+        """Return the error that a daemon with this name would give as the cause, if it has one."""
+        if not self.code:
+            return None
+        return StoreBlocked(self.code, f"the disk of {name} {SYMPTOMS[self.code]}")
+
+    @property
+    def is_slow(self) -> bool:
+        return self._write_ns > 0
+
     @property
     def hangs(self) -> bool:
         return "hangs" in self.faults
@@ -118,10 +139,12 @@ class SickDisk:
 
     def _unblock(self) -> None:
         process = self._process
-        blocked, process.blocked = process.blocked, []
+        blocked = process.blocked
+        process.blocked = []
         self._run(blocked)
         if self.start_node and not self.faults:
-            start, self.start_node = self.start_node, None
+            start = self.start_node
+            self.start_node = None
             start()
 
     def _run(self, steps: list[Step]) -> None:
@@ -190,7 +213,8 @@ class SickDisk:
             if not self.hangs:
                 self._later(LOCK_TIMEOUT_NS, self._try_commit, attempt, True)
             return
-        group, process.group = process.group, 0
+        group = process.group
+        process.group = 0
         process.attempts += 1
         if self.refuses_commits:
             process.monitor.on_refused("store-locked" if is_locked else "disk-full", self._now())
@@ -198,7 +222,8 @@ class SickDisk:
         else:
             self._complete(group)
         if process is self._process:
-            reads, process.after_attempt = process.after_attempt, []
+            reads = process.after_attempt
+            process.after_attempt = []
             for read in reads:
                 self._if_alive(process, read)
             self._review()
@@ -240,7 +265,8 @@ class SickDisk:
             access()
 
     def _empty_blob_queue(self) -> None:
-        queue, self._process.blob_queue = self._process.blob_queue, []
+        queue = self._process.blob_queue
+        self._process.blob_queue = []
         self._run(queue)
 
     # --- the monitor ----------------------------------------------------------------------------
@@ -285,3 +311,8 @@ class SickDisk:
         if self._process.review_at == at:
             self._process.review_at = None
             self._review()
+
+
+def is_sick(sickness: SickDisk | None) -> bool:
+    """Return whether a fault holds up commits, or the node has yet to learn that it has ended."""
+    return sickness is not None and bool(sickness.faults or sickness.code)

@@ -14,7 +14,14 @@ from meshd.base.names import did_you_mean
 from meshd.base.units import parse_offset
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 from sim.engine.random_streams import random_stream
-from sim.faults.registry import FAULTS, FaultScope, format_seconds, sample_faults
+from sim.faults.registry import (
+    FAULTS,
+    SICK_DISK_FAULTS,
+    SICK_DISKS_SHARE,
+    FaultScope,
+    format_seconds,
+    sample_faults,
+)
 from sim.scenario.actions import Action, Cut, Kill, RecordLie, TemporaryAction
 from sim.scenario.driver_support import unsupported_reason
 from sim.scenario.errors import ScenarioError, Unsupported
@@ -36,7 +43,7 @@ OPT_IN_KINDS = (
 """The kinds that occur only on request, because a correct program may lose data under them."""
 
 DEFAULT_KINDS = tuple(kind for kind in FAULTS if kind not in (*UNBOUNDED_KINDS, *OPT_IN_KINDS))
-"""The kinds from which a seed chooses unless the caller names others."""
+"""The kinds from which a seed chooses unless the caller names others, besides sick disks."""
 
 ROUNDS_MAX = 100
 """Maximum number of rounds of sampling without long faults, where each minute gets one round."""
@@ -51,7 +58,7 @@ _BLIP_NS = 2 * SECOND
 """Duration up to which a fault stays brief, because a flap or a double crash consists of such."""
 
 _BRIEF_NS = 20 * SECOND
-"""The longest duration that the swarm gives a fault, and the shortest of a long fault."""
+"""The longest duration that the swarm gives most faults, and the shortest of a long fault."""
 
 _LONGEST_SHARE = 1 / 8
 """Share of a period for which a long fault may last, which is three hours of a day."""
@@ -63,7 +70,7 @@ _ONSET_SHARE = 0.95
 
 
 class RandomFaults:
-    """The source of one run's random faults. Its random stream is used for nothing else.
+    """The source of one run's random faults. Its random streams are used for nothing else.
 
     Args:
         warn: Is called with a message if a kind that the caller has named is left out.
@@ -74,6 +81,7 @@ class RandomFaults:
     ) -> None:
         self._scenario = scenario
         self._rng = random_stream(seed, "random faults")
+        self._disk_rng = random_stream(seed, "random sick disks")
         self._driver = driver
         self._warn = warn
 
@@ -86,11 +94,13 @@ class RandomFaults:
         nodes: str | Iterable[str] | None,
         *,
         long_faults: bool = True,
+        sick_disks: bool = True,
     ) -> list[ScheduledAction]:
         """Return at least one fault, in order of time. All end within `length_ns` from `now`.
 
         Args:
             long_faults: Whether a period beyond `SHORT_PERIOD_NS` gets fewer and longer faults.
+            sick_disks: Whether `SICK_DISK_FAULTS` may occur. They change no other default fault.
 
         Raises:
             ScenarioError: If the period, a kind or a node is invalid.
@@ -104,21 +114,19 @@ class RandomFaults:
         scope = FaultScope(names, links, 0.0, _ONSET_SHARE * length_ns / SECOND)
         is_long = long_faults and length_ns > SHORT_PERIOD_NS
         rounds = LONG_PERIOD_ROUNDS if is_long else min(math.ceil(length_ns / MINUTE), ROUNDS_MAX)
-        _, actions = sample_faults(self._rng, scope, self._possible(kinds, scope), rounds)
-        if is_long:
-            actions = [self._stretched(each, length_ns) for each in actions]
+        draws = [(self._rng, self._possible(kinds, scope))]
+        if not sick_disks and (named := sorted(SICK_DISK_FAULTS.keys() & draws[0][1])):
+            raise ScenarioError(f"`kinds` names {named[0]!r}, which `sick_disks=False` leaves out")
+        may_add = sick_disks and kinds is None and self._driver == "heap"
+        if may_add and self._disk_rng.random() < SICK_DISKS_SHARE:
+            draws.append((self._disk_rng, list(SICK_DISK_FAULTS)))
+        actions: list[Action] = []
+        for rng, possible in draws:
+            _, drawn = sample_faults(rng, scope, possible, rounds)
+            actions += (_stretched(rng, each, length_ns) if is_long else each for each in drawn)
         faults = (_confined(self._adapted(each), now - start, finish - start) for each in actions)
         steps = (ScheduledAction(start + parse_offset(each.at), each) for each in faults)
         return sorted(steps, key=lambda step: step.at)
-
-    def _stretched(self, fault: Action, period_ns: Duration) -> Action:
-        """Give half of the faults a long duration, which has a log-uniform distribution."""
-        if not isinstance(fault, TemporaryAction) or not fault.lasting:
-            return fault
-        if parse_offset(fault.lasting) <= _BLIP_NS or self._rng.random() < 0.5:
-            return fault
-        lasting_ns = _BRIEF_NS * (_LONGEST_SHARE * period_ns / _BRIEF_NS) ** self._rng.random()
-        return replace(fault, lasting=format_seconds(lasting_ns / SECOND))
 
     def _targets(self, topology: Topology, nodes: str | Iterable[str] | None) -> tuple[str, ...]:
         """Return the nodes that may fail. The end of a crash would start one that is `asleep`."""
@@ -144,7 +152,8 @@ class RandomFaults:
         wanted = DEFAULT_KINDS if kinds is None else _checked_kinds(_names("kinds", kinds))
         obstacles: dict[str, ScenarioError | Unsupported] = {}
         for kind in wanted:
-            example = FAULTS[kind].draw(Random(0), FaultScope(("a",), (("a", "b"),), 0, 60))[0]
+            fault = FAULTS.get(kind) or SICK_DISK_FAULTS[kind]
+            example = fault.draw(Random(0), FaultScope(("a",), (("a", "b"),), 0, 60))[0]
             if reason := unsupported_reason(self._adapted(example), self._driver):
                 message = f"the {self._driver} driver cannot inject {kind!r}: {reason}"
                 obstacles[kind] = Unsupported(message)
@@ -175,6 +184,16 @@ def timeline_entry(action: Action) -> dict[str, Any]:
     return entry
 
 
+def _stretched(rng: Random, fault: Action, period_ns: Duration) -> Action:
+    """Give half of the faults a long duration, which has a log-uniform distribution."""
+    if not isinstance(fault, TemporaryAction) or not fault.lasting:
+        return fault
+    if parse_offset(fault.lasting) <= _BLIP_NS or rng.random() < 0.5:
+        return fault
+    lasting_ns = _BRIEF_NS * (_LONGEST_SHARE * period_ns / _BRIEF_NS) ** rng.random()
+    return replace(fault, lasting=format_seconds(lasting_ns / SECOND))
+
+
 def _names(key: str, given: object) -> tuple[str, ...]:
     names = tuple(given) if isinstance(given, Iterable) and not isinstance(given, str) else (given,)
     if not names or not all(isinstance(name, str) for name in names):
@@ -184,7 +203,7 @@ def _names(key: str, given: object) -> tuple[str, ...]:
 
 def _checked_kinds(kinds: Sequence[str]) -> tuple[str, ...]:
     """Return kinds in the order of the registry, so that the order of a set changes nothing."""
-    known = (*DEFAULT_KINDS, *OPT_IN_KINDS)
+    known = (*DEFAULT_KINDS, *OPT_IN_KINDS, *SICK_DISK_FAULTS)
     for kind in kinds:
         if kind in UNBOUNDED_KINDS:
             raise ScenarioError(f"{kind!r} would not end in time: {UNBOUNDED_KINDS[kind]}")

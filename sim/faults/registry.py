@@ -6,12 +6,14 @@ sim/scenario/actions, and a planted bug to tests/mutants.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from random import Random
 from typing import Any, TypeAlias, get_args
 
+from sim.engine.sick_disk import Sickness
 from sim.scenario.actions import (
     Action,
     Backup,
@@ -36,6 +38,7 @@ from sim.scenario.actions import (
     Swallow,
     Tell,
 )
+from sim.scenario.actions.faults import DiskFault
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,8 @@ class FaultScope:
     finish_s: float
     stations: tuple[str, ...] = ()
     """The names of the ground stations, which have no slots."""
+    onset_s: float = math.inf
+    """Time after `begin_s` within which a disk falls sick."""
 
 
 FaultGenerator: TypeAlias = Callable[[Random, FaultScope], list[Action]]
@@ -200,6 +205,32 @@ def _eio(rng: Random, scope: FaultScope) -> list[Action]:
     return [FailCommit(nodes=_one(rng, scope), at=_at(rng, scope))]
 
 
+def _stall(rng: Random, scope: FaultScope) -> tuple[float, float]:
+    """Return the start and the end of a disk's sickness. Most last long enough to be noticed."""
+    begin_s = rng.uniform(scope.begin_s, min(scope.finish_s, scope.begin_s + scope.onset_s))
+    return begin_s, min(begin_s + rng.uniform(1.0, 40.0), scope.finish_s)
+
+
+def _fill(nodes: tuple[str, ...], how: DiskFault, begin_s: float, finish_s: float) -> FillDisk:
+    lasting = format_seconds(max(finish_s - begin_s, 0.1))
+    return FillDisk(nodes=nodes, how=how, at=format_seconds(begin_s), lasting=lasting)
+
+
+def _sick_disk(how: DiskFault) -> FaultGenerator:
+    return lambda rng, scope: [_fill(_one(rng, scope), how, *_stall(rng, scope))]
+
+
+def _crash_after_stall(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate a sick disk whose node crashes just before it recovers, and so loses what waited."""
+    node = _one(rng, scope)
+    begin_s, crash_s = _stall(rng, scope)
+    torn = rng.random() < 0.3
+    return [
+        _fill(node, rng.choice(get_args(Sickness)), begin_s, crash_s + 0.01),
+        Kill(nodes=node, torn=torn, at=format_seconds(crash_s), lasting=_for(rng, 0.5, 5.0)),
+    ]
+
+
 def _rollback(rng: Random, scope: FaultScope) -> list[Action]:
     node = _one(rng, scope)
     copied, restored = sorted(rng.uniform(scope.begin_s, scope.finish_s) for _ in range(2))
@@ -270,6 +301,23 @@ FAULTS: dict[str, Fault] = {
 }
 """The faults that can be injected into any mesh, by name."""
 
+SICK_DISK_FAULTS: dict[str, Fault] = {
+    fault.name: fault
+    for fault in (
+        Fault("full disk", _sick_disk("full")),
+        Fault("locked store", _sick_disk("locked")),
+        Fault("hanging disk", _sick_disk("hangs")),
+        Fault("crash after a stall", _crash_after_stall),
+    )
+}
+"""The faults under which commits wait, by name. They waive no guarantee of safety.
+
+They are sampled separately from `FAULTS`, so that a seed keeps its other faults.
+"""
+
+SICK_DISKS_SHARE = 1 / 4
+"""Probability that a seed adds some of `SICK_DISK_FAULTS` to its other faults."""
+
 ANNOUNCED_OUTAGE = Fault("announced outage", _announced_outage)
 """An outage that its node announces beforehand; sampled separately from `FAULTS`."""
 
@@ -315,6 +363,6 @@ def sample_faults(
     timeline: list[Action] = []
     for name in chosen:
         for _ in range(rounds * rng.choice((1, 1, 2, 3))):
-            timeline += FAULTS[name].draw(rng, scope)
+            timeline += (FAULTS.get(name) or SICK_DISK_FAULTS[name]).draw(rng, scope)
             faults[name] += 1
     return faults, timeline

@@ -21,6 +21,7 @@ These kinds of seeds are special:
 - One in 3, except the first 1,000 of each million: larger and unequal budgets for transfers.
 - One in 3 below 3,000,000, except constellations and the first 140 of each million: a resident
   program, with good and bad updates and stops.
+- One in 4, except fleets and 4,000,000 to 5,999,999: disks that are full, locked or hanging.
 - 500,000 to 999,999: restores from backups.
 - 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
   cores and memory. Some small clusters also get jobs that provoke backfilling.
@@ -73,6 +74,7 @@ from sim.fuzz.recovery_time import with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_residents
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
+from sim.fuzz.sick_disks import with_sick_disks
 from sim.fuzz.silences import SILENCE_SEEDS, silence_scenario
 from sim.fuzz.sky_updates import SkyUpdateScenario
 from sim.fuzz.topologies import (
@@ -138,6 +140,8 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     scenario = drawn.scenario
     if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:
         scenario = with_removal(random_stream(seed, "removals"), scenario)
+    if drawn.shape not in ("passes", "lost disk", "silences"):
+        scenario = with_sick_disks(random_stream(seed, "sick disks"), scenario, drawn.faults)
     if drawn.shape != "passes":  # The duration of a fleet already covers its `fleet_recovery_s`.
         scenario = with_recovery_time(scenario)
     if seed % CLUSTER_FIRST_SEED >= BUDGETS_FIRST_SEED:

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
-from sim.faults.registry import ANNOUNCED_OUTAGE, CREDENTIAL_LIES, FAULTS, IDENTITY_LIES
+from sim.faults.registry import (
+    ANNOUNCED_OUTAGE,
+    CREDENTIAL_LIES,
+    FAULTS,
+    IDENTITY_LIES,
+    SICK_DISK_FAULTS,
+)
 from sim.fuzz.lasting import LASTING_FAULTS
 from sim.fuzz.overload import OVERLOAD, THIN_LINK
 from sim.fuzz.pass_errors import ERRORS
@@ -24,7 +30,7 @@ from sim.scenario.schema import Scenario
 
 FAULT_KINDS = (
     *(*FAULTS, ANNOUNCED_OUTAGE.name, *LASTING_FAULTS, *ERRORS, OVERLOAD, THIN_LINK),
-    *(*CREDENTIAL_LIES, *IDENTITY_LIES),
+    *(*CREDENTIAL_LIES, *IDENTITY_LIES, *SICK_DISK_FAULTS),
 )
 """The names of all kinds of fault that the generator can draw."""
 

@@ -157,3 +157,23 @@ def test_the_emulator_ends_one_partition_alone():
 def test_a_cable_that_is_too_long_for_a_handshake_is_named():
     assert line(light="4s")[1].warnings == ()
     assert line(light="7s")[1].warnings[1].startswith("cables[1]: b and c cannot link")
+
+
+def disk_faults(runner, host):
+    return host.blobs.full, sorted(host.disk.sickness.faults)
+
+
+def test_overlapping_faults_of_a_disk_each_last_for_their_own_duration():
+    timeline = [
+        fault("fill-disk", "b", 1, 5, how="full"),
+        fault("fill-disk", "b", 3, 9, how="hangs"),
+    ]
+    found = observed(timeline, disk_faults, 2, 4, 6, 10)
+    assert found == [(True, ["full"]), (True, ["full", "hangs"]), (False, ["hangs"]), (False, [])]
+
+
+@pytest.mark.parametrize("how", ["full", "locked", "hangs"])
+def test_a_node_starts_only_when_its_disk_is_sound_again(how):
+    timeline = [fault("fill-disk", "b", 1, 20, how=how), fault("kill", "b", 3, 5)]
+    is_up = observed(timeline, lambda _, host: host.node is not None, 2, 19, 22)
+    assert is_up == [True, False, True]

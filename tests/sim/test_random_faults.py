@@ -18,6 +18,7 @@ from sim.faults.random_faults import (
     RandomFaults,
     timeline_entry,
 )
+from sim.faults.registry import SICK_DISK_FAULTS
 from sim.scenario.driver_support import unsupported_reason
 from sim.scenario.errors import ScenarioError, Unsupported
 from sim.scenario.files import action_from_mapping, scenario_from_mapping
@@ -43,6 +44,7 @@ def sample(
     warn=pytest.fail,
     seeds=50,
     long_faults=True,
+    sick_disks=True,
     **keys,
 ):
     scenario = scenario_from_mapping(LINE | keys)
@@ -51,7 +53,9 @@ def sample(
     return [
         f
         for each in sources
-        for f in each.sample(topology, NOW, length_ns, kinds, nodes, long_faults=long_faults)
+        for f in each.sample(
+            topology, NOW, length_ns, kinds, nodes, long_faults=long_faults, sick_disks=sick_disks
+        )
     ]
 
 
@@ -64,7 +68,7 @@ def test_every_fault_begins_and_ends_within_the_period(length_ns):
 
 def test_every_kind_is_in_the_manual_and_gives_entries_of_a_timeline():
     manual = (Path(__file__).parents[2] / "docs/simulation/faults.md").read_text("utf-8")
-    for kind in (*DEFAULT_KINDS, *OPT_IN_KINDS):
+    for kind in (*DEFAULT_KINDS, *OPT_IN_KINDS, *SICK_DISK_FAULTS):
         assert f"`{kind}`" in manual
         for fault in sample(kinds=kind, seeds=1):
             assert action_from_mapping(timeline_entry(fault.action)) == fault.action
@@ -110,6 +114,16 @@ def test_a_day_has_few_faults_of_seconds_to_hours():
     assert all(finish <= NOW + 24 * HOUR for _, finish in spans)
 
 
+def test_sick_disks_come_on_top_of_the_other_faults_unless_they_are_left_out():
+    def kinds_of(faults):
+        return {getattr(each.action, "how", "blobs") for each in faults}
+
+    every, without = sample(), sample(sick_disks=False)
+    assert kinds_of(every) == {"blobs", "full", "locked", "hangs"}
+    assert kinds_of(without) == {"blobs"}
+    assert [each for each in every if each in without] == without
+
+
 def test_ten_minutes_have_no_long_faults():
     keys = {"seeds": 3, "duration": "1h"}
     assert sample(10 * MINUTE, **keys) == sample(10 * MINUTE, long_faults=False, **keys)
@@ -121,7 +135,7 @@ def test_saved_calls_keep_their_faults_even_if_they_are_older_than_the_keyword(k
     with Simulation(LINE | {"duration": "11m"}) as mesh:
         mesh.random_faults("11m", kinds="crash", nodes="c", **keys)
         trace = mesh.finish().trace_hash
-        keyword = b", long_faults=False"
+        keyword = b", long_faults=False" * bool(keys) + b", sick_disks=True"
         pickle.loads(pickle.dumps(mesh).replace(keyword, b" " * len(keyword))).close()
         script = mesh.save(tmp_path, report=False) / CALLS_FILE
     script.write_bytes(script.read_bytes().replace(keyword, b""))
@@ -147,6 +161,7 @@ def test_real_daemons_get_the_kinds_that_they_support():
         ({"kinds": "EIO"}, "would not end in time"),
         ({"kinds": []}, "one or more names"),
         ({"long_faults": "no"}, "True or False"),
+        ({"sick_disks": False, "kinds": "hanging disk"}, "leaves out"),
         ({"nodes": 3}, "one or more names"),
         ({"nodes": "z"}, "z"),
         ({"omit": ["crash"]}, "use `kinds`"),

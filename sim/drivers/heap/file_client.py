@@ -17,6 +17,7 @@ from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
 from sim.engine.modelled_shards import expected_file_output
 from sim.engine.requests import Answer, RequestWatcher
+from sim.engine.sick_disk import is_sick
 from sim.outcomes.outcome import Arrival
 from sim.scenario.actions import Publish, Standing
 from sim.scenario.node_selection import as_names
@@ -41,7 +42,7 @@ class FileClient:
         world.run_until(world.now)  # The node may be due to start at this instant.
         if isinstance(action, Standing):
             return self._start_standing(host, action)
-        if host.node is None or host.blobs.full:
+        if host.node is None or host.blobs.full or is_sick(host.disk.sickness):
             return ""
         files = host.node.files
         if files.refusal(action.name, action.size_bytes) == "files-full":

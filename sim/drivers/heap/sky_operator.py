@@ -14,6 +14,7 @@ from protocols.sky import SKY_TTL_NS, ListedVersion, SkyManifest
 from protocols.types import MINUTE
 from sim.engine.blob_store import NoRoomError
 from sim.engine.host import Host
+from sim.engine.sick_disk import is_sick
 from sim.engine.sky_plans import NodePlanners
 from sim.scenario.actions import PublishSky
 from sim.scenario.node_selection import select_nodes
@@ -137,7 +138,8 @@ class SkyOperator:
         if missing is None or host.name in world.destroyed:
             self._retrying.remove(host.name)
             return
-        if host.node is not None and host.backlog is None and not host.blobs.full:
+        can_store = not (host.blobs.full or is_sick(host.disk.sickness))
+        if host.node is not None and host.backlog is None and can_store:
             with suppress(NoRoomError):
                 self._hand_over(host, listed, missing)
         world.call_after(RETRY_NS, self._try, host)

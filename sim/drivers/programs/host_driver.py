@@ -13,9 +13,10 @@ from meshd.core import (
     Note,
     RowsRead,
     SkyVersionsHeld,
+    StoreChanged,
     TimerFired,
 )
-from meshd.daemon.driver import Driver, Observed
+from meshd.daemon.driver import STORE_TIMEOUT_S, Driver, Observed
 from protocols.types import SECOND
 from sim.engine.host import Host
 from sim.world import World
@@ -51,6 +52,8 @@ class HostDriver(Driver):
             self._next()
         if isinstance(event, Observed):
             self._notify(event)
+        elif isinstance(event, StoreChanged) and self._host.disk.sickness:
+            self.store_blocked = self._host.disk.sickness.blockage(self._host.name)
         if self._progress:
             self._progress.unpark_all()
 
@@ -68,8 +71,16 @@ class HostDriver(Driver):
             await self._progress.park()
 
     async def wait_for_commits(self) -> None:
-        if self._host.disk.unsynced:
+        disk = self._host.disk
+        if disk.unsynced and not (disk.sickness and disk.sickness.is_slow):
             await trio.sleep(self._world.options.commit_ns / SECOND)
+        if disk.unsynced and disk.sickness:
+            stored = trio.Event()
+            disk.sickness.after_commits(stored.set)
+            while not stored.is_set():
+                with trio.move_on_after(STORE_TIMEOUT_S):
+                    return await stored.wait()
+                self._check_stored()
 
     async def read_rows(self, keys: tuple[str, ...]) -> RowsRead:
         return self._world.rows_at(self._host, keys)

@@ -33,7 +33,10 @@ from sim.scenario import actions
 """The docstring and the imports of the script."""
 
 _RANDOM_FAULTS = "await mesh.random_faults"
-"""The call that is always recorded with `long_faults`, unlike in the records of release 0.8.0."""
+"""The call whose defaults have changed between releases."""
+
+_SWITCHES = ("long_faults", "sick_disks")
+"""The keywords with which that call is always recorded. Records older than one mean False."""
 
 
 class _Call(NamedTuple):
@@ -65,8 +68,8 @@ class CallScript:
             self.trouble = f"it has more than {CALLS_MAX:,} calls"
         if self.trouble:
             return
-        if call == _RANDOM_FAULTS and keys.get("long_faults") is None:
-            keys = {**keys, "long_faults": True}
+        if call == _RANDOM_FAULTS:
+            keys = {**keys, **{key: True for key in _SWITCHES if keys.get(key) is None}}
         try:
             statement = f"{call}({_arguments(arguments, keys)})"
         except TypeError as error:
@@ -81,9 +84,9 @@ class CallScript:
         for statement, was_refused, where in self._calls:
             file, _, line = where.rpartition(":")
             source = statement.removeprefix("await ")
-            is_old = statement.startswith(_RANDOM_FAULTS) and "long_faults=" not in statement
-            if is_old and not was_refused:
-                source = source.removesuffix(")") + ", long_faults=False)"
+            if statement.startswith(_RANDOM_FAULTS) and not was_refused:
+                absent = (f", {key}=False" for key in _SWITCHES if f"{key}=" not in statement)
+                source = source.removesuffix(")") + "".join(absent) + ")"
             code = compile(source, file, "exec")
             with suppress(Exception) if was_refused else nullcontext():  # It is refused again.
                 exec(code.replace(co_firstlineno=int(line) if line.isdigit() else 1), names)

@@ -322,6 +322,7 @@ class ExperimentMesh(MeshObserver):
         nodes: str | Iterable[str] | None = None,
         omit: Iterable[Mapping[str, Any]] = (),
         long_faults: bool | None = None,
+        sick_disks: bool | None = None,
     ) -> list[dict[str, Any]]:
         """Schedule faults that the seed chooses, as in swarm testing, without advancing time.
 
@@ -335,6 +336,8 @@ class ExperimentMesh(MeshObserver):
             long_faults: Whether a period of over ten minutes gets few faults, of which some last
                 for up to an eighth of it. With False it gets many of at most 20 s, as in release
                 0.8.0. The default is True, except in the script of a saved `Simulation`.
+            sick_disks: Whether disks may also be full for rows, locked or hanging. With False, a
+                seed has the faults that it had in release 0.9.0. The default is as above.
 
         Returns:
             The faults in order of time, as entries of a timeline, which `do` also accepts.
@@ -348,12 +351,15 @@ class ExperimentMesh(MeshObserver):
         omitted = list(omit)
         if not all(isinstance(each, Mapping) for each in omitted):
             raise ScenarioError("`omit` takes a list of returned faults; to choose, use `kinds`")
-        if long_faults is None:  # Only the calls that release 0.8.0 has saved lack the keyword.
-            long_faults = PurePath(runner.scenario.script).name != CALLS_FILE
-        elif long_faults not in (True, False):
-            raise ScenarioError(f"`long_faults` must be True or False, not {long_faults!r}")
+        switches = {}
+        for key, value in (("long_faults", long_faults), ("sick_disks", sick_disks)):
+            if value not in (True, False, None):
+                raise ScenarioError(f"`{key}` must be True or False, not {value!r}")
+            # A saved call lacks a keyword only if its release did not have that keyword yet.
+            default = PurePath(runner.scenario.script).name != CALLS_FILE
+            switches[key] = default if value is None else value
         faults = self._random_faults.sample(
-            runner.setting, self.now, length_ns, kinds, nodes, long_faults=long_faults
+            runner.setting, self.now, length_ns, kinds, nodes, **switches
         )
         faults = [fault for fault in faults if timeline_entry(fault.action) not in omitted]
         for fault in faults:

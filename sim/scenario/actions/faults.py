@@ -258,7 +258,7 @@ class FillDisk(TemporaryNodeAction, frozen=True, kw_only=True, tag="fill-disk"):
     """A fault that keeps the selected nodes from writing to their disks. Their links stay up."""
 
     how: DiskFault = "blobs"
-    """What fails. With "blobs", only blobs are refused, and rows are still committed.
+    """The kind of failure. With "blobs", only blobs are refused, and rows are still committed.
 
     A "full" disk refuses blobs and commits, and a "locked" database refuses each commit after 5 s.
     A disk that "hangs" finishes no write. Commits wait in order until the fault ends.

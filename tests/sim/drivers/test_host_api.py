@@ -55,6 +55,19 @@ def test_a_full_disk_refuses_new_work_until_it_has_room(pair):
     assert code_of(a.send, "b", b"x") == code_of(a.publish, "f", b"x") == ""
 
 
+@pytest.mark.parametrize("how", ["locked", "hangs"])
+def test_a_request_to_a_sick_disk_ends_as_on_a_daemon(pair, how):
+    a = pair.client("a")
+    pair.do("fill-disk", nodes="a", how=how)
+    began = pair.now
+    assert code_of(a.send, "b", b"x") == "not-stored"
+    assert round((pair.now - began) / 1e9) == 15
+    pair.do("clear-disk", nodes="a")
+    pair.run_for("10s")
+    assert len(list(pair.client("b").receive(wait_s=0))) == 1
+    assert code_of(a.send, "b", b"x") == ""
+
+
 @pytest.mark.parametrize(("fault", "kept"), [("kill", 1), ("wipe", 0)])
 def test_letters_and_files_last_as_long_as_the_disk(pair, fault, kept):
     a = pair.client("a")

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import StoreChanged
+from meshd.core import Persist, StoreChanged
 from meshd.daemon import driver
 from protocols.types import SECOND
-from sim.engine.sick_disk import RETRY_COMMIT_NS, SickDisk
+from sim import Simulation
+from sim.engine.sick_disk import RETRY_COMMIT_NS, STORE_TIMEOUT_NS, SickDisk
 from sim.world import World
-from tests.sim.test_overlapping_faults import fault, observed
+from tests.sim.sample_worlds import cabled
 
 
 class Bench:
@@ -40,6 +41,7 @@ class Bench:
 
 def test_the_delays_are_those_of_a_daemon():
     assert RETRY_COMMIT_NS / SECOND == driver.RETRY_COMMIT_S
+    assert STORE_TIMEOUT_NS / SECOND == driver.STORE_TIMEOUT_S
 
 
 @pytest.mark.parametrize(
@@ -88,21 +90,34 @@ def test_a_slow_disk_commits_in_groups_and_is_not_called_sick(write_s):
     assert bench.until(600) == [(write_s, "a"), (2 * write_s, "b"), (2 * write_s, "c")]
 
 
-def faults_of(runner, host):
-    return host.blobs.full, sorted(host.disk.sickness.faults)
-
-
-def test_overlapping_kinds_each_last_for_their_own_duration():
-    timeline = [
-        fault("fill-disk", "b", 1, 5, how="full"),
-        fault("fill-disk", "b", 3, 9, how="hangs"),
-    ]
-    found = observed(timeline, faults_of, 2, 4, 6, 10)
-    assert found == [(True, ["full"]), (True, ["full", "hangs"]), (False, ["hangs"]), (False, [])]
+PAIR = {"members": ["a", "b"], "cables": [{"between": ["a", "b"]}], "duration": "3m"}
 
 
 @pytest.mark.parametrize("how", ["full", "locked", "hangs"])
-def test_a_node_starts_only_when_its_disk_is_sound_again(how):
-    timeline = [fault("fill-disk", "b", 1, 20, how=how), fault("kill", "b", 3, 5)]
-    is_up = observed(timeline, lambda _, host: host.node is not None, 2, 19, 22)
-    assert is_up == [True, False, True]
+def test_a_modelled_request_ends_with_the_cause(how):
+    timeline = [
+        {"at": "2s", "do": "serve", "from": "a", "turns": 100},
+        {"at": "10s", "do": "fill-disk", "nodes": "a", "how": how, "for": "60s"},
+        {"at": "11s", "do": "stop-service", "from": "a"},
+    ]
+    with Simulation(PAIR | {"timeline": timeline}) as mesh:
+        mesh.run_for("30s")
+        warnings = " ".join(mesh.finish().warnings)
+    assert "not-stored: the disk of a" in warnings
+
+
+def test_a_crash_at_the_end_of_a_stall_loses_what_waited():
+    world = cabled("ab")
+    world.run_for(SECOND)
+    host = world.host("a")
+    for crashes, key in ((True, "test/lost"), (False, "test/kept")):
+        world.sick_disk(host).add("locked")
+        world.execute(host, [Persist(key, b"x")])
+        world.run_for(20 * SECOND)
+        assert key not in host.rows
+        if crashes:
+            world.kill("a", torn=True)
+            world.start("a")
+        world.sick_disk(host).remove("locked")
+        world.run_for(20 * SECOND)
+        assert (key in host.rows) != crashes
