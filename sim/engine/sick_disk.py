@@ -12,9 +12,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal, TypeAlias
 
-from meshd.core import StoreChanged
+from meshd.core import FlushBlobs, ReadBlob, StoreChanged, WriteBlob
 from meshd.core.disk_monitor import PROBE_NS, STALLED, DiskMonitor
 from meshd.core.ports import StoreBlocked
+from meshd.network.blobs.disk_effects import DiskEffect
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 Sickness: TypeAlias = Literal["full", "locked", "hangs"]
@@ -66,6 +67,10 @@ class _Process:
     blob_queue: list[Step] = field(default_factory=list)
     """A hanging write of a blob, and the blob effects that wait for the same thread."""
     hanging_writes: int = 0
+    was_used: bool = False
+    """Whether the disk has been used since a probe was last due."""
+    after_stall: list[Step] = field(default_factory=list)
+    """The steps that are taken if the disk is called stalled before it stops hanging."""
 
 
 class SickDisk:
@@ -93,6 +98,8 @@ class SickDisk:
         self._report = report
         self._write_ns = write_ns
         self.faults: set[Sickness] = set()
+        self.is_on_reserve = False
+        """Whether programs have filled the disk, so that rows are committed to their reserve."""
         self.start_node: Step | None = None
         """The start of a node that waits for the faults to end, since it could not commit."""
         self._process = _Process()
@@ -139,6 +146,8 @@ class SickDisk:
 
     def _unblock(self) -> None:
         process = self._process
+        if not self.hangs:
+            process.after_stall.clear()
         blocked = process.blocked
         process.blocked = []
         self._run(blocked)
@@ -165,6 +174,7 @@ class SickDisk:
     def commit(self, complete: Step) -> None:
         """Queue a commit, and call `complete` when it is on the disk or a crash has lost it."""
         process = self._process
+        process.was_used = True
         if not (self.faults or self._write_ns or process.is_committing):
             complete()
             return
@@ -253,16 +263,34 @@ class SickDisk:
         self._process.hanging_writes -= 1
         self.write_blob(write)
 
-    def access_blobs(self, access: Step, *, is_write: bool) -> None:
-        """Perform a blob effect in order. One thread does all, so reads wait behind a write."""
+    def when_stalled(self, step: Step) -> None:
+        """Take a step once the monitor has noticed the present hang, unless that ends first."""
+        if self.code == STALLED:
+            step()
+        else:
+            self._process.after_stall.append(step)
+
+    def access_blobs(self, access: Step, effect: DiskEffect) -> None:
+        """Perform a blob effect in order, as the one thread of a daemon does.
+
+        Reads of pieces pass a hanging write, but only when the monitor has noticed it.
+        """
+        self._process.was_used = True
         queue = self._process.blob_queue
         if queue:
             queue.append(access)
-        elif is_write and self.hangs:
+            if isinstance(effect, ReadBlob):
+                self.when_stalled(partial(self._overtake, access))
+        elif isinstance(effect, WriteBlob | FlushBlobs) and self.hangs:
             queue.append(access)
             self.write_blob(self._empty_blob_queue)
         else:
             access()
+
+    def _overtake(self, read: Step) -> None:
+        if read in self._process.blob_queue:
+            self._process.blob_queue.remove(read)
+            read()
 
     def _empty_blob_queue(self) -> None:
         queue = self._process.blob_queue
@@ -273,14 +301,17 @@ class SickDisk:
 
     def keep_probing(self) -> None:
         """Have the disk probed whenever a daemon would, for as long as that can show anything."""
-        if not self._process.is_ticking and (self.faults or self._write_ns or self.code):
+        can_show = self.faults or self.is_on_reserve or self._write_ns or self.code
+        if can_show and not self._process.is_ticking:
             self._process.is_ticking = True
             self._later(PROBE_NS, self._tick)
 
     def _tick(self) -> None:
         process = self._process
         process.is_ticking = False
-        if not process.is_probing and (self.code or process.hanging_writes or self._needs_disk()):
+        is_in_use = process.was_used or process.commits or process.hanging_writes
+        process.was_used = False
+        if not process.is_probing and (is_in_use or self.code or self._needs_disk()):
             process.is_probing = True
             process.monitor.on_begun("probe", self._now())
             self._later(self._write_ns, self._end_probe)
@@ -293,7 +324,8 @@ class SickDisk:
             process.blocked.append(self._end_probe)
             return
         process.is_probing = False
-        process.monitor.on_probed(0 if "full" in self.faults else AMPLE_BYTES, self._now())
+        is_full = "full" in self.faults or self.is_on_reserve
+        process.monitor.on_probed(0 if is_full else AMPLE_BYTES, self._now())
         self._review()
 
     def _review(self) -> None:
@@ -302,6 +334,10 @@ class SickDisk:
         if change := process.monitor.review(now):
             self._report(change)
             self.keep_probing()
+        if self.code == STALLED:
+            steps = process.after_stall
+            process.after_stall = []
+            self._run(steps)
         at = process.monitor.next_deadline()
         if at is not None and (process.review_at is None or at < process.review_at):
             process.review_at = at

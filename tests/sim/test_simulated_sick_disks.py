@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
-from meshd.core import Persist, StoreChanged
+from meshd.core import OpenBlob, Persist, ReadBlob, StoreChanged, WriteBlob
 from meshd.daemon import driver
 from protocols.types import SECOND
 from sim import Simulation
@@ -76,11 +78,12 @@ def test_only_a_node_that_needs_its_disk_probes_it(how, verdict):
 
 def test_a_hanging_write_holds_the_blob_effects_behind_it_and_is_noticed():
     bench = Bench("hangs")
-    for name in ("read", "write", "later read"):
-        bench.disk.access_blobs(lambda name=name: bench.note(name), is_write=name == "write")
-    assert bench.until(30) == [(0, "read"), (10, "store-stalled")]
+    kinds = {"open": OpenBlob, "write": WriteBlob, "read": ReadBlob, "later open": OpenBlob}
+    for name, kind in kinds.items():
+        bench.disk.access_blobs(lambda name=name: bench.note(name), Mock(spec=kind))
+    assert bench.until(30) == [(0, "open"), (10, "store-stalled"), (10, "read")]
     bench.disk.remove("hangs")
-    assert bench.until(30) == [(30, "write"), (30, "later read")]
+    assert bench.until(30) == [(30, "write"), (30, "later open")]
 
 
 @pytest.mark.parametrize("write_s", [1, 3, 6])
