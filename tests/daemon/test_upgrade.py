@@ -6,6 +6,7 @@ from base64 import b64decode
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 
 from meshd.base.distribution import installed_version
 from meshd.core import OwnerKind
@@ -13,8 +14,9 @@ from meshd.daemon.api.schema import MailRequest
 from protocols.cid import cid_of
 from tests.daemon.conftest import open_daemons
 from tests.daemon.earlier_release import BOB, BOOTSTRAP_ADDRESS, STORES, restore
+from tests.released.mixed_mesh import RELEASES
 
-VERSIONS = sorted(path.stem for path in STORES.glob("*.sql"))
+VERSIONS = sorted((path.stem for path in STORES.glob("*.sql")), key=Version)
 """The releases for which a store fixture exists."""
 
 
@@ -40,4 +42,4 @@ def test_there_is_a_store_of_this_release() -> None:
     """
     version = installed_version()
     assert version in VERSIONS or ".dev" in version
-    assert {f"0.{minor}.0" for minor in range(1, 10)} <= set(VERSIONS)
+    assert set(RELEASES) <= set(VERSIONS)

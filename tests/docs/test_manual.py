@@ -30,6 +30,7 @@ from tests.bench.benchmark_page import RELEASE_LABEL
 from tests.docs.blocks import BLOCKS, FENCE, PAGES, REASONS, ROOT
 from tests.docs.reference_pages import PAGES as GENERATED
 from tests.docs.reference_pages import REFERENCE
+from tests.released.release_order import RELEASE_NAME
 
 APPS = {
     "meshd": get_command(meshd.cli.app),
@@ -195,10 +196,9 @@ def test_the_readme_is_short() -> None:
 
 def test_only_the_pages_on_upgrades_name_a_release() -> None:
     """Other pages may do so only in the label of a table of measurements."""
-    release = re.compile(r"(?<![\d.])(?<!satgenpy )(?<!itur )0\.[1-9]\.0(?!\.?\d)")
     pages = (ROOT / "README.md", *HAND_WRITTEN)
     texts = {page: RELEASE_LABEL.sub("", page.read_text(encoding="utf-8")) for page in pages}
-    naming = {page.name for page, text in texts.items() if release.search(text)}
+    naming = {page.name for page, text in texts.items() if RELEASE_NAME.search(text)}
     assert naming == {"upgrade.md", "earlier-releases.md"}
 
 

@@ -13,8 +13,9 @@ from sim.experiment import load_script, open_scenario, run_experiment
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 from tests.experiments.expectations import hashes
+from tests.released.release_order import frozen_files
 
-SCRIPTS = sorted((Path(__file__).parents[1] / "released").glob("*/experiments/*.py"))
+SCRIPTS = frozen_files("experiments/*.py")
 
 
 def script_id(path: Path) -> str:

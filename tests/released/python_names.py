@@ -26,6 +26,8 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
 
+from tests.released.release_order import frozen_files
+
 PREFIX = "python "
 """The start of the lines of a surface that this module writes and checks."""
 
@@ -147,10 +149,9 @@ def python_names(root: Path) -> list[str]:
 @cache
 def frozen_names() -> dict[str, list[str]]:
     """Return the frozen lines of each release, the oldest release first."""
-    paths = Path(__file__).parent.glob("*/surface.txt")
     return {
         path.parent.name: re.findall(rf"^{PREFIX}.*", path.read_text("utf-8"), re.MULTILINE)
-        for path in sorted(paths, key=lambda path: [*map(int, path.parent.name.split("."))])
+        for path in frozen_files("surface.txt")
     }
 
 

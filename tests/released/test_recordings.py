@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 from typer.testing import CliRunner
 
 from meshd.core.revision import RELEASE_OF_REVISION, REVISION
@@ -19,11 +20,15 @@ from sim.replay import replay_recording
 from tests.patience import HUNG_S
 from tests.released import refusals
 from tests.released.mixed_mesh import RELEASES, released_tree
+from tests.released.release_order import frozen_files, release_of
 
 FOLDER = Path(__file__).parent
-RECORDINGS = sorted(str(path.relative_to(FOLDER)) for path in FOLDER.glob("*/*.rec"))
+RECORDINGS = {str(path.relative_to(FOLDER)): release_of(path) for path in frozen_files("*.rec")}
+"""The release that has made each recording."""
 
-FIRST_CHANGED = {name: (1, "Started") for name in RECORDINGS if name < "0.5.0"} | {
+FIRST_CHANGED = {
+    name: (1, "Started") for name, release in RECORDINGS.items() if release < Version("0.5.0")
+} | {
     "0.5.0/London.rec": (12, "TimerFired"),
     "0.6.0/London.rec": (103, "TimerFired"),
 }

@@ -27,11 +27,13 @@ from sim.report.run_folder import read_run
 from sim.world import World
 from tests.cli.conftest import WITHIN_S, up
 from tests.cli.conftest import meshd as command
+from tests.released import mixed_mesh
 from tests.released.__main__ import OWN_TOPOLOGY, add_to_diary
 from tests.released.python_names import frozen_names
+from tests.released.release_order import frozen_files
 from tests.released.surface import surface
 
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.txt"))
+RELEASES = [path.parent for path in frozen_files("surface.txt")]
 
 BEFORE_V4 = {"0.1.0", "0.2.0", "0.3.0"}
 """The releases without end-to-end encryption, published files and standing jobs."""
@@ -74,7 +76,7 @@ operators as objects. The answers are those of then; the description is made fro
 def test_every_release_is_frozen() -> None:
     """`python -m tests.released VERSION` freezes one. A `.dev` version is not a release."""
     frozen = {path.name for path in RELEASES}
-    assert frozen >= {f"0.{minor}.0" for minor in range(1, 10)}
+    assert frozen >= set(mixed_mesh.RELEASES)
     assert installed_version() in frozen or ".dev" in installed_version()
 
 

@@ -13,8 +13,9 @@ from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.backup.restore import verify_backup
 from meshd.host.backup.row_damage import check_store, discard_damaged_rows
 from tests.host.backup.used_home import UsedHome, ignore, refused, tree
+from tests.released.release_order import frozen_files
 
-RELEASED_STORES = sorted((Path(__file__).parents[2] / "released").glob("*/*home/store.db"))
+RELEASED_STORES = frozen_files("*home/store.db")
 """The stores that earlier releases have written, with and without checksums."""
 
 
