@@ -159,6 +159,9 @@ STREAMS = "streams"
 DRAINED = "drained"
 """Feature that a node lists while it is drained, and so accepts no work and relays no packets."""
 
+SICK = "sick"
+"""Feature that a node lists while its disk is full, locked or stalled, and it holds no role."""
+
 STREAM_PORT = "stream"
 """The packet port that carries the messages of byte streams between daemons."""
 

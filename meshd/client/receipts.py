@@ -19,6 +19,7 @@ _REFUSALS = {
     "mailbox-full": "its mailbox is full",
     "disk-full": "its disk is full",
     "store-locked": "another program has locked its store",
+    "store-stalled": "its disk does not finish its writes",
     "store-unavailable": "it cannot write to its store at present",
 }
 """Explanations of the codes with which a receiver temporarily refuses a letter."""

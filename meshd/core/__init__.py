@@ -84,6 +84,7 @@ from meshd.core.events import (
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
+    ShardStalled,
     SkyRulesChanged,
     Started,
     StoreChanged,
@@ -208,6 +209,7 @@ Event: TypeAlias = (
     | Leaving
     | ShardFinished
     | ShardLogged
+    | ShardStalled
     | RunsWanted
     | TailsRead
     | ShardCheckpointed

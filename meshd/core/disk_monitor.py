@@ -56,6 +56,8 @@ class DiskMonitor:
     def __init__(self) -> None:
         self.code = ""
         """The cause of the sickness that `review` has last reported, or "" for a sound disk."""
+        self.symptom = ""
+        """The fault that `review` has last found. Unlike `code`, it ends without any delay."""
         self._waited_ns: dict[DiskOperation, Duration] = {}
         self._looked_at: Instant = 0
         self._refusal = ""
@@ -90,7 +92,7 @@ class DiskMonitor:
     def review(self, now: Instant) -> StoreChanged | None:
         """Return the event that tells the node of a change of the disk's state, if there is one."""
         self._look(now)
-        code = self._symptom(now)
+        code = self.symptom = self._find_symptom(now)
         if code:
             self._recovers_at = None
             if not self.code:
@@ -114,7 +116,7 @@ class DiskMonitor:
             return self._looked_at + LOOK_NS
         return self._recovers_at
 
-    def _symptom(self, now: Instant) -> str:
+    def _find_symptom(self, now: Instant) -> str:
         """Return the code of what is wrong with the disk at present, or ""."""
         limit_ns = STALL_NS
         if now < self._slow_until:
@@ -135,7 +137,7 @@ class DiskMonitor:
         """Forget a write that has ended, and learn from its duration if the disk is merely slow."""
         self._look(now)
         taken_ns = self._waited_ns.pop(operation, 0)
-        if STALL_NS < taken_ns * 3 // 2 and taken_ns <= SLOW_WRITE_MAX_NS:
+        if taken_ns * 3 // 2 > STALL_NS and taken_ns <= SLOW_WRITE_MAX_NS:
             earlier_ns = self._slowest_ns if now < self._slow_until else 0
             self._slowest_ns = max(earlier_ns, taken_ns)
             self._slow_until = now + SLOWNESS_KEPT_NS

@@ -73,6 +73,7 @@ ADVICE = {
     "store-filling": _MAKE_ROOM,
     "store-full": _MAKE_ROOM,
     "store-locked": "stop the program that has locked the node's database",
+    "store-stalled": "check the node's disk; the node takes work again once its writes finish",
     "store-unavailable": "check the node's limit of open files, its memory and its disk",
 }
 """The advice for each code of problem, in which `{name}` and `{id}` stand for the node."""

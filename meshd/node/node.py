@@ -39,6 +39,7 @@ from meshd.core import (
     SkyRulesChanged,
     Started,
     StatementAccepted,
+    StoreChanged,
     TimerFired,
 )
 from meshd.core.commits import worker_orders_first
@@ -84,6 +85,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
+from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.outputs.predecessors import Predecessors
 from meshd.scheduler.jobs.outputs.publications import Publications
@@ -93,6 +95,7 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.recovery.recovery import JobRecovery
 from meshd.scheduler.residents.residents import Residents
 from meshd.scheduler.services.calls import ServiceCalls
+from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.services.guarded.leader import GuardedServices
 from meshd.scheduler.services.unguarded import Services
 from meshd.scheduler.standing.member import StandingMember
@@ -101,7 +104,16 @@ from meshd.scheduler.zones.layout import layout_of
 from meshd.scheduler.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
 from protocols.cipher import Cipher
-from protocols.features import DRAINED, FILES, MODEL, NODE_FEATURES, V4, NodeMemory, can_decrypt
+from protocols.features import (
+    DRAINED,
+    FILES,
+    MODEL,
+    NODE_FEATURES,
+    SICK,
+    V4,
+    NodeMemory,
+    can_decrypt,
+)
 from protocols.forward import Authenticator
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
@@ -112,7 +124,13 @@ RESERVED_PORTS = tuple(topic for topic in SUBSCRIBERS if isinstance(topic, str))
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
 _PresenceChange: TypeAlias = (
-    Started | AddressesChanged | SkyRulesChanged | ModelsChanged | DrainChanged | FilePublished
+    Started
+    | AddressesChanged
+    | SkyRulesChanged
+    | ModelsChanged
+    | DrainChanged
+    | StoreChanged
+    | FilePublished
 )
 """An event that may change the node's presence."""
 
@@ -121,6 +139,9 @@ _CHANGE_PRESENCE = frozenset(get_args(_PresenceChange))
 
 _ALSO_FOR_THE_DRIVER = frozenset((PayloadLost, BlobFailed, ReportJob))
 """The types of the signals that applications need as well as the node's machines."""
+
+_RAFT_PORTS = frozenset((GUARD_PORT, SERVICE_GUARD_PORT))
+"""The ports that a node with a sick disk closes. To Raft that is a partition, and so is safe."""
 
 _PARTS = tuple(Part)
 """The positions of all machines that a node can have, in order."""
@@ -224,6 +245,15 @@ def _positions(mask: int) -> tuple[int, ...]:
     return tuple(part for part in reversed(range(mask.bit_length())) if mask >> part & 1)
 
 
+def _without_raft(effects: list[Effect]) -> list[Effect]:
+    """Return the effects without the Raft messages that this node sends or receives."""
+    return [
+        effect
+        for effect in effects
+        if not (isinstance(effect, PayloadOffered | PayloadArrived) and effect.port in _RAFT_PORTS)
+    ]
+
+
 def _peek_seed(rng: Random) -> int:
     """Return the next 64 bits of a generator, and leave its sequence as it is."""
     state = rng.getstate()
@@ -245,6 +275,8 @@ class Node:
 
     is_drained = False
     """Whether the node has announced a drain that has not ended yet."""
+    is_sick = False
+    """Whether the node's disk is full, locked or stalled, so that it takes no work and no role."""
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
     _service_features: tuple[str, ...] = ()
@@ -524,6 +556,10 @@ class Node:
             if event.drained == self.is_drained:
                 return []
             self.is_drained = event.drained
+        elif isinstance(event, StoreChanged):  # The new presence also wakes sleeping Raft groups.
+            if bool(event.code) == self.is_sick:
+                return []
+            self.is_sick = bool(event.code)
         elif event is None or isinstance(event, FilePublished):
             is_known = self._has_had_files or FILES in self.config.features or not self.files.count
             if is_known and self._service_features == self.service_calls.features:
@@ -539,11 +575,18 @@ class Node:
         features = self.config.features + self._models + self._service_features
         if self._has_had_files and FILES not in features:
             features += (FILES,)
+        if self.is_sick:
+            features += (SICK,)
         config = replace(self.config, features=features)
         if self.is_drained:  # Controllers of any release avoid a node that offers no slots.
             work = replace(config.work, slots=0, kinds=(), craft=None)
             config = replace(config, work=work, features=(*config.features, DRAINED))
         return self._deliver(Publish(config.presence(self._addresses), PRESENCE_TTL_NS), now)
+
+    @property
+    def needs_disk(self) -> bool:
+        """Whether the node holds shards, whose workers write to the disk without any effect."""
+        return bool(self.scheduler.runner.held)
 
     @property
     def touched(self) -> int:
@@ -643,7 +686,8 @@ class Node:
                 part, event = step
                 if part is not None:
                     self._touched |= 1 << part
-                    stack += self._machines[part].handle(event, now)[::-1]
+                    caused = self._machines[part].handle(event, now)
+                    stack += (_without_raft(caused) if self.is_sick else caused)[::-1]
                 elif self.context.retry_queues.on_event(event, now):
                     self._reread_deadlines(self._in_use)
             elif kind not in self._subscribers:

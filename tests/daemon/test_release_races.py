@@ -58,6 +58,7 @@ async def race(tmp_path, monkeypatch, nursery) -> Race:
     """Return a paused driver whose store has `DATA` in its buffer."""
     race = Race(tmp_path)
     monkeypatch.setattr("meshd.daemon.driver.run_in_thread", race.run_on_disk)
+    monkeypatch.setattr("meshd.daemon.blob_disk.run_in_thread", race.run_on_disk)
     stub = Stub()
     stub.gate.set()
     await nursery.start(race.driver.run, replace(ports_of(stub), blobs=race.blobs))

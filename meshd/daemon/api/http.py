@@ -62,6 +62,7 @@ _STATUS: dict[str, int] = {
     "congested": 503,
     "files-full": 503,
     "store-locked": 503,
+    "store-stalled": 503,
     "store-unavailable": 503,
     "disk-full": 503,
     "not-stored": 504,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing
+from functools import partial
 from itertools import chain
 from typing import Literal
 
@@ -107,9 +108,12 @@ class BlobsApi:
 
         Raises:
             MeshError: "hash-mismatch" if `expected` is given and is not the CID of the bytes;
-                "blob-too-large", "store-full", "disk-full" or "store-failed" if they cannot be
-                stored.
+                "blob-too-large", "store-full", "disk-full", "store-stalled" or "store-failed" if
+                they cannot be stored.
         """
+        return await self._driver.disk.unless_stalled(partial(self._put, chunks, expected))
+
+    async def _put(self, chunks: AsyncIterator[bytes], expected: Cid | None) -> StoredBlob:
         size_max = min(BLOB_BYTES_MAX, self._store.bytes_max or BLOB_BYTES_MAX)
         async with aclosing(_limited(chunks, size_max)) as limited:
             cid, size = await self._store.receive(limited, expected)

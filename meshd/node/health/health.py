@@ -86,6 +86,7 @@ NOTED = frozenset((*INCIDENTS, EXPIRED, "clock-differs"))
 _BLOCKED = {
     "disk-full": "the disk is full, so nothing can be stored",
     "store-locked": "another program has locked the database, so nothing can be stored",
+    "store-stalled": "the disk does not finish its writes, so nothing can be stored",
     "store-unavailable": "the database cannot be used for now, so nothing can be stored",
 }
 """The description of each reason for which commits can be blocked."""

@@ -64,6 +64,7 @@ TAGS: dict[type, str] = {
     core.OutagesChanged: "OutagesChanged",
     core.ShardFinished: "ShardFinished",
     core.ShardLogged: "ShardSaid",
+    core.ShardStalled: "ShardStalled",
     core.RunsWanted: "RunsWanted",
     core.TailsRead: "TailsRead",
     core.ShardCheckpointed: "ShardSaved",

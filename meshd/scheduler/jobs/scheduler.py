@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from enum import StrEnum, auto
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -48,8 +48,10 @@ from meshd.core import (
     ShardCheckpointed,
     ShardFinished,
     ShardLogged,
+    ShardStalled,
     Started,
     StatementAccepted,
+    StoreChanged,
     TailsRead,
     TimerFired,
     TrustRevoked,
@@ -97,6 +99,7 @@ from protocols import abilities
 from protocols.certificate import CertificateRevocation, Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
+from protocols.features import SICK
 from protocols.job import (
     STILL_FETCHING,
     Accept,
@@ -131,6 +134,16 @@ from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
 
 WRONG_DATE_NS = 24 * HOUR
 """Age of an offer's deadline from which a wrong clock must be the cause, and time that it gets."""
+
+_CapacityChange: TypeAlias = (
+    Draining
+    | DrainChanged
+    | StoreChanged
+    | OutagesChanged
+    | ReplicaLoadChanged
+    | ResidentLoadChanged
+)
+"""An event that changes how much work the node can take."""
 
 
 class _Side(StrEnum):
@@ -446,7 +459,8 @@ class Scheduler:
         self._deadlines.pop(_Side.HOLDER, None)
         if is_start:
             return effects  # No beacon yet: the node's presence comes first and reports it as idle.
-        row = self.runner.supply.row(now)
+        # On a sick disk, the write would hold back every report that follows it.
+        row = None if self.runner.admission.disk_refusal else self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW.prefix, row)]
         return [*persisted, *effects, *self.stealing.review(now), *self._beacon(now)]
 
@@ -482,6 +496,7 @@ class Scheduler:
             case (
                 Draining()
                 | DrainChanged()
+                | StoreChanged()
                 | OutagesChanged()
                 | ReplicaLoadChanged()
                 | ResidentLoadChanged()
@@ -493,8 +508,7 @@ class Scheduler:
                     *coordinator.on_revocation(now),
                 ]
             case StatementAccepted() | RosterLoaded():
-                self._learn(event, now)
-                return []
+                return self._learn(event, now)
             case PayloadArrived():
                 return self._on_payload(event, now)
             case PayloadLost():
@@ -509,7 +523,7 @@ class Scheduler:
                 return [*effects, *coordinator.on_verdict(node, verdict, now)]
             case JobSubmitted() | JobRetried() | JobCancelled() | JobForgotten():
                 return self._on_order(event, now)
-            case ShardFinished() | ShardLogged() | ShardCheckpointed():
+            case ShardFinished() | ShardLogged() | ShardCheckpointed() | ShardStalled():
                 return self._on_worker(event, now)
             case BlobStored() | BlobFailed() | BlobDamaged():
                 return self._on_blob(event, now)
@@ -531,17 +545,15 @@ class Scheduler:
         effects = [*results, *replicated, *self.coordinator.restore(recent, now)]
         return [*effects, *self.host.delete_restored(now)] if self.host else effects
 
-    def _on_capacity_changed(
-        self,
-        event: Draining | DrainChanged | OutagesChanged | ReplicaLoadChanged | ResidentLoadChanged,
-        now: Instant,
-    ) -> list[Effect]:
+    def _on_capacity_changed(self, event: _CapacityChange, now: Instant) -> list[Effect]:
         match event:
             case Draining(until=until):
                 return self.runner.drain(until, now)
             case DrainChanged(drained=drained):
                 self.runner.set_draining(drained)
                 return []
+            case StoreChanged(code=code):
+                return self.runner.on_store_changed(code, now)
             case OutagesChanged():
                 return self.runner.on_outages_changed(now)
             case ReplicaLoadChanged() | ResidentLoadChanged():
@@ -609,13 +621,15 @@ class Scheduler:
         return [*self.sink.forget_damaged(first_id(view)), *effects] if has_begun else effects
 
     def _on_worker(
-        self, event: ShardFinished | ShardLogged | ShardCheckpointed, now: Instant
+        self, event: ShardFinished | ShardLogged | ShardCheckpointed | ShardStalled, now: Instant
     ) -> list[Effect]:
         match event:
             case ShardFinished() if event.run in self.runner.recalls.pending:  # It frees no slot.
                 return self.runner.on_finished(event, now)
             case ShardFinished():
                 return [*self.runner.on_finished(event, now), *self.stealing.maybe_steal(now)]
+            case ShardStalled(run=run):
+                return self.runner.on_stalled(run, now)
             case ShardLogged():
                 return self.runner.on_log(event, now)
             case ShardCheckpointed():
@@ -674,7 +688,8 @@ class Scheduler:
                 delivered.append(effect)
         return delivered
 
-    def _learn(self, event: StatementAccepted | RosterLoaded, now: Instant) -> None:
+    def _learn(self, event: StatementAccepted | RosterLoaded, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
         clocks = self._router.clocks
         match event:
             case RosterLoaded(roster=roster):
@@ -691,7 +706,9 @@ class Scheduler:
                 self.loads.set_idle_beacon(author, presence.idle, issued_at)
                 self.runner.renewals.review_quiet(now)
                 self._review_idle(now)
+                effects = self.runner.on_presence(author, now, is_sick=SICK in presence.features)
         self.runner.beacon_publisher.set_known(self.loads.idle_beacon(self._me))
+        return effects
 
     # --- messages -------------------------------------------------------------------------------
 

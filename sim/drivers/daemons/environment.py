@@ -219,6 +219,9 @@ class SimulatedEnvironment(ExperimentEnvironment):
     def connections(self) -> int:
         return self.network.connections_made
 
+    def disk_probe(self, daemon: Daemon) -> None:
+        """Probe nothing, because a simulation must not depend on the machine's free space."""
+
     def transport(self, daemon: Daemon) -> SimulatedTransport:
         return self.network.transport(self.endpoint_of(daemon.name))
 

@@ -87,6 +87,17 @@ class ShardAdmission:
         self._held = held
         self._schedule = schedule
         self.is_draining = False
+        self.disk_refusal = ""
+        """The code with which the node declines work while its disk is sick, or ""."""
+
+    @property
+    def closure(self) -> str:
+        """The code with which the node declines all work for the time being, or ""."""
+        return "draining" if self.is_draining else self.disk_refusal
+
+    def on_store_changed(self, code: str) -> None:
+        """Decline work while the disk is sick, with a code that every release takes as passing."""
+        self.disk_refusal = code if code in ("", "disk-full") else "store-failed"
 
     def decide(
         self, scheduler: NodeId, kind: str, declared: Size, task: SlotTask
@@ -139,8 +150,8 @@ class ShardAdmission:
 
     def policy_refusal(self, scheduler: NodeId, kind: str) -> str:
         """Return the code with which this node declines such work whatever its load, or ""."""
-        if self.is_draining:
-            return "draining"
+        if code := self.closure:
+            return code
         if not self._policy.remote and scheduler != self._me:
             return "remote-not-allowed"
         if kind not in self._policy.kinds:
@@ -156,8 +167,8 @@ class ShardAdmission:
         """
         if parent == self._me:
             return ""
-        if self.is_draining or not self._policy.remote:
-            return "draining" if self.is_draining else "remote-not-allowed"
+        if self.closure or not self._policy.remote:
+            return self.closure or "remote-not-allowed"
         is_foreign = self._trust.operator_of(parent) != self._trust.operator_of(self._me)
         return self._trust.distrust_reason(parent) or ("foreign-share" if is_foreign else "")
 

@@ -29,7 +29,7 @@ STALE_LOAD = (-1, 0.0)
 """The cache key that makes a node compute its load again, because no schedule has it."""
 
 NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
-"""The load beacon of a draining node. It advertises no slots, so that no work is offered."""
+"""The load beacon of a draining or sick node. It has no slots, so that no work is offered."""
 
 REPORTED_WAIT_MAX_NS = NEVER_NS // 4
 """Longest wait that a node reports. A slow node's queue may exceed what a message can hold."""
@@ -112,7 +112,7 @@ class Bidder(Generic[Key]):
 
     def current_load(self, now: Instant) -> Beacon:
         """Return the node's load. The queue wait is recomputed only after a change."""
-        if self._admission.is_draining:
+        if self._admission.closure:
             return NO_WORK
         speed, power = self.refresh(now)
         slots = self._policy.slots

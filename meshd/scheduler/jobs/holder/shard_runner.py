@@ -146,6 +146,7 @@ class ShardRunner:
         self._slotless_loads: dict[str, float] = {}
         self._job_deadlines: Timers[Lease] = Timers()
         self._gaps = gaps
+        self._sick_leaders: set[NodeId] = set()
         self.renewals = Renewals(me, context.directory, gaps, context.pace)
         self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
         self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
@@ -350,6 +351,19 @@ class ShardRunner:
             shard.lost = verdict == "gone"
         return self._renew(now) if shards and verdict == "gone" else []
 
+    def on_presence(self, node: NodeId, now: Instant, *, is_sick: bool) -> list[Effect]:
+        """Renew leases with all guardians while their leader is sick, since they replace it."""
+        if not is_sick and node not in self._sick_leaders:
+            return []
+        shards = [s for s in self.held.values() if s.scheduler == node and s.offer.guardians]
+        self._sick_leaders.discard(node)
+        for shard in shards:
+            shard.lost = is_sick
+        if not (is_sick and shards):
+            return []
+        self._sick_leaders.add(node)
+        return self._renew(now)
+
     def drop_revoked(self, is_revoked: Callable[[NodeId], bool], now: Instant) -> list[Effect]:
         """Stop and discard the shards whose coordinator's certificate has been revoked."""
         leases = [lease for lease, shard in self.held.items() if is_revoked(shard.scheduler)]
@@ -528,6 +542,23 @@ class ShardRunner:
                 effects.append(self._messenger.send(shard.scheduler, decline, now))
                 effects += self._drop(lease, now)
         return effects
+
+    def on_store_changed(self, code: str, now: Instant) -> list[Effect]:
+        """Hand back the shards that have not begun if the disk is sick. Running ones go on."""
+        self.admission.on_store_changed(code)
+        waiting = (RunState.FETCHING, RunState.QUEUED) if code else ()
+        leases = [lease for lease, shard in self.held.items() if shard.state in waiting]
+        refusal = self.admission.disk_refusal
+        return [effect for lease in leases for effect in self._hand_back(lease, refusal, now)]
+
+    def is_running(self, run: str) -> bool:
+        """Return whether a worker has a run, and this node still wants its result."""
+        return run in self._runs
+
+    def on_stalled(self, run: str, now: Instant) -> list[Effect]:
+        """Hand back a running shard that can go no further, because it waits for a hanging disk."""
+        shard = self._runs.get(run)
+        return [] if shard is None else self._hand_back(shard.lease, "store-failed", now)
 
     def _make_way(self, now: Instant) -> list[Effect]:
         """Hand back the shards that cannot finish before this node's next planned outage.
