@@ -56,6 +56,8 @@ class _Process:
     group: int = 0
     """The number of commits in the transaction in progress, or 0 between two attempts."""
     attempts: int = 0
+    refusal: str = ""
+    """The code with which the latest attempt at a commit was refused, or "" if it succeeded."""
     is_committing: bool = False
     is_probing: bool = False
     is_ticking: bool = False
@@ -111,9 +113,12 @@ class SickDisk:
 
     def blockage(self, name: str) -> StoreBlocked | None:
         """Return the error that a daemon with this name would give as the cause, if it has one."""
-        if not self.code:
-            return None
-        return StoreBlocked(self.code, f"the disk of {name} {SYMPTOMS[self.code]}")
+        code = STALLED if self._is_stalled else self._process.refusal
+        return StoreBlocked(code, f"the disk of {name} {SYMPTOMS[code]}") if code else None
+
+    @property
+    def _is_stalled(self) -> bool:
+        return self._process.monitor.symptom == STALLED
 
     @property
     def is_slow(self) -> bool:
@@ -227,7 +232,8 @@ class SickDisk:
         process.group = 0
         process.attempts += 1
         if self.refuses_commits:
-            process.monitor.on_refused("store-locked" if is_locked else "disk-full", self._now())
+            process.refusal = "store-locked" if is_locked else "disk-full"
+            process.monitor.on_refused(process.refusal, self._now())
             self._later(RETRY_COMMIT_NS, self._begin_attempt, group)
         else:
             self._complete(group)
@@ -240,6 +246,7 @@ class SickDisk:
 
     def _complete(self, group: int) -> None:
         process = self._process
+        process.refusal = ""
         process.monitor.on_committed(self._now())
         for _ in range(group):
             process.commits.pop(0)()
@@ -265,7 +272,7 @@ class SickDisk:
 
     def when_stalled(self, step: Step) -> None:
         """Take a step once the monitor has noticed the present hang, unless that ends first."""
-        if self.code == STALLED:
+        if self._is_stalled:
             step()
         else:
             self._process.after_stall.append(step)
@@ -334,7 +341,7 @@ class SickDisk:
         if change := process.monitor.review(now):
             self._report(change)
             self.keep_probing()
-        if self.code == STALLED:
+        if self._is_stalled:
             steps = process.after_stall
             process.after_stall = []
             self._run(steps)

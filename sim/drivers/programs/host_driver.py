@@ -13,9 +13,9 @@ from meshd.core import (
     Note,
     RowsRead,
     SkyVersionsHeld,
-    StoreChanged,
     TimerFired,
 )
+from meshd.core.ports import StoreBlocked
 from meshd.daemon.driver import STORE_TIMEOUT_S, Driver, Observed
 from protocols.types import SECOND
 from sim.engine.host import Host
@@ -33,6 +33,11 @@ class HostDriver(Driver):
         self._world = world
         self._host = host
         self._posted = self._taken = FIRST_REQUEST
+
+    @property
+    def store_blocked(self) -> StoreBlocked | None:
+        sickness = self._host.disk.sickness
+        return sickness.blockage(self._host.name) if sickness else None
 
     def post(self, event: Event) -> None:
         if self._host.node is not self.node:  # Tasks still clean up after a crash.
@@ -52,8 +57,6 @@ class HostDriver(Driver):
             self._next()
         if isinstance(event, Observed):
             self._notify(event)
-        elif isinstance(event, StoreChanged) and self._host.disk.sickness:
-            self.store_blocked = self._host.disk.sickness.blockage(self._host.name)
         if self._progress:
             self._progress.unpark_all()
 

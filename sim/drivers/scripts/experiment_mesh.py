@@ -43,6 +43,7 @@ from sim.scenario.errors import ScenarioError, UnknownId, at_key
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.regions import satellites_over
 from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
+from sim.scenario.schema import Scenario
 from sim.scenario.script_actions import CALLS_FILE
 from sim.scenario.times import RunTime, TimeSpan, instant_of, span_ns
 
@@ -351,16 +352,9 @@ class ExperimentMesh(MeshObserver):
         omitted = list(omit)
         if not all(isinstance(each, Mapping) for each in omitted):
             raise ScenarioError("`omit` takes a list of returned faults; to choose, use `kinds`")
-        switches = {}
-        for key, value in (("long_faults", long_faults), ("sick_disks", sick_disks)):
-            if value not in (True, False, None):
-                raise ScenarioError(f"`{key}` must be True or False, not {value!r}")
-            # A saved call lacks a keyword only if its release did not have that keyword yet.
-            default = PurePath(runner.scenario.script).name != CALLS_FILE
-            switches[key] = default if value is None else value
-        faults = self._random_faults.sample(
-            runner.setting, self.now, length_ns, kinds, nodes, **switches
-        )
+        switches = _switches(runner.scenario, long_faults=long_faults, sick_disks=sick_disks)
+        sample = self._random_faults.sample
+        faults = sample(runner.setting, self.now, length_ns, kinds, nodes, **switches)
         faults = [fault for fault in faults if timeline_entry(fault.action) not in omitted]
         for fault in faults:
             runner.schedule_random(fault)
@@ -743,3 +737,13 @@ def _find(items: Mapping[Any, T], name: str, what: str, calls: str) -> T:
     if not isinstance(name, str) or name not in items:
         raise UnknownId(f"no {what} has the id {name!r}; pass the id that {calls} returned")
     return items[name]
+
+
+def _switches(scenario: Scenario, **given: bool | None) -> dict[str, bool]:
+    """Check the switches of `random_faults`, and fill in their defaults."""
+    for key, value in given.items():
+        if value not in (True, False, None):
+            raise ScenarioError(f"`{key}` must be True or False, not {value!r}")
+    # A saved call lacks a keyword only if its release did not have that keyword yet.
+    default = PurePath(scenario.script).name != CALLS_FILE
+    return {key: default if value is None else value for key, value in given.items()}
