@@ -162,6 +162,12 @@ DRAINED = "drained"
 SICK = "sick"
 """Feature that a node lists while its disk is full, locked or stalled, and it holds no role."""
 
+COMMIT = "commit."
+"""Prefix of the feature `commit.SECONDS`, with which a node says that its commits are slow."""
+
+COMMIT_S_MAX = 32
+"""Longest duration of a commit for which other nodes wait, whatever a node announces."""
+
 STREAM_PORT = "stream"
 """The packet port that carries the messages of byte streams between daemons."""
 
@@ -313,6 +319,13 @@ def memory_in(features: tuple[str, ...]) -> NodeMemory:
             if name.startswith(prefix) and size.isdecimal() and int(size):
                 return NodeMemory(int(size), prefix == CONFIGURED_MEMORY)
     return NodeMemory()
+
+
+@lru_cache(FEATURE_LISTS_MAX)
+def commit_s_in(features: tuple[str, ...]) -> int:
+    """Return the duration of commits that a node advertises, or 0 if its disk is not slow."""
+    numbers = (name.removeprefix(COMMIT) for name in features if name.startswith(COMMIT))
+    return min(COMMIT_S_MAX, max((int(each) for each in numbers if each.isdecimal()), default=0))
 
 
 def best_first(accelerators: Iterable[str]) -> list[str]:

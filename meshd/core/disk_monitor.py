@@ -6,6 +6,7 @@ verdicts to the node as `StoreChanged`. All times here are real time on a monoto
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Literal, TypeAlias
 
 from meshd.base.waits import Backoff
@@ -29,6 +30,9 @@ SLOW_WRITE_MAX_NS = 20 * SECOND
 
 SLOWNESS_KEPT_NS = 10 * MINUTE
 """Time for which a slow write raises the limit, and for which a recovery counts as recent."""
+
+PROMPT_WRITE_NS = SECOND
+"""Duration of a commit up to which the usual timeouts of leases and of Raft suffice."""
 
 LOOK_NS = SECOND
 """Interval at which writes in progress are looked at.
@@ -58,6 +62,10 @@ class DiskMonitor:
         """The cause of the sickness that `review` has last reported, or "" for a sound disk."""
         self.symptom = ""
         """The fault that `review` has last found. Unlike `code`, it ends without any delay."""
+        self._reported = StoreChanged("")
+        self._recent_ns: deque[Duration] = deque((0, 0, 0), maxlen=3)
+        """The durations of the latest writes, whose median ignores a single outlier."""
+        self._commit_s = 0
         self._waited_ns: dict[DiskOperation, Duration] = {}
         self._looked_at: Instant = 0
         self._refusal = ""
@@ -105,10 +113,11 @@ class DiskMonitor:
                 return None
             self._recovers_at = None
             self._relapse_until = now + SLOWNESS_KEPT_NS
-        if code == self.code:
-            return None
         self.code = code
-        return StoreChanged(code)
+        if (code, self._commit_s) == (self._reported.code, self._reported.commit_s):
+            return None
+        self._reported = StoreChanged(code, self._commit_s)
+        return self._reported
 
     def next_deadline(self) -> Instant | None:
         """Return when `review` is next needed. A write that is known to be stalled needs none."""
@@ -137,7 +146,19 @@ class DiskMonitor:
         """Forget a write that has ended, and learn from its duration if the disk is merely slow."""
         self._look(now)
         taken_ns = self._waited_ns.pop(operation, 0)
-        if taken_ns * 3 // 2 > STALL_NS and taken_ns <= SLOW_WRITE_MAX_NS:
+        if taken_ns > SLOW_WRITE_MAX_NS:
+            return
+        self._recent_ns.append(taken_ns)
+        self._commit_s = _announced_s(sorted(self._recent_ns)[1], self._commit_s)
+        if taken_ns * 3 // 2 > STALL_NS:
             earlier_ns = self._slowest_ns if now < self._slow_until else 0
             self._slowest_ns = max(earlier_ns, taken_ns)
             self._slow_until = now + SLOWNESS_KEPT_NS
+
+
+def _announced_s(typical_ns: Duration, before_s: int) -> int:
+    """Return the time to announce for commits: a power of two, which stays while it nearly fits."""
+    if typical_ns <= (PROMPT_WRITE_NS // 2 if before_s else PROMPT_WRITE_NS):
+        return 0
+    seconds = max(2, 1 << ((typical_ns - 1) // SECOND).bit_length())
+    return before_s if seconds < before_s <= 2 * seconds else seconds

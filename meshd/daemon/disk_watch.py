@@ -182,6 +182,8 @@ class DiskWatch:
         if change is None:
             return
         self._post(change)
+        if change.code == before:
+            return
         if not change.code:
             self._report(Note("store-writable", {"after": before}))
             return

@@ -105,6 +105,7 @@ from meshd.scheduler.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
 from protocols.cipher import Cipher
 from protocols.features import (
+    COMMIT,
     DRAINED,
     FILES,
     MODEL,
@@ -277,6 +278,7 @@ class Node:
     """Whether the node has announced a drain that has not ended yet."""
     is_sick = False
     """Whether the node's disk is full, locked or stalled, so that it takes no work and no role."""
+    _commit_s = 0
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
     _service_features: tuple[str, ...] = ()
@@ -557,9 +559,10 @@ class Node:
                 return []
             self.is_drained = event.drained
         elif isinstance(event, StoreChanged):  # The new presence also wakes sleeping Raft groups.
-            if bool(event.code) == self.is_sick:
+            if (bool(event.code), event.commit_s) == (self.is_sick, self._commit_s):
                 return []
             self.is_sick = bool(event.code)
+            self._commit_s = event.commit_s
         elif event is None or isinstance(event, FilePublished):
             is_known = self._has_had_files or FILES in self.config.features or not self.files.count
             if is_known and self._service_features == self.service_calls.features:
@@ -577,6 +580,8 @@ class Node:
             features += (FILES,)
         if self.is_sick:
             features += (SICK,)
+        if self._commit_s:
+            features += (f"{COMMIT}{self._commit_s}",)
         config = replace(self.config, features=features)
         if self.is_drained:  # Controllers of any release avoid a node that offers no slots.
             work = replace(config.work, slots=0, kinds=(), craft=None)

@@ -15,11 +15,12 @@ from meshd.orbits.geometry import Geometry
 from meshd.routing.node_index import LayeredMap, recency
 from meshd.routing.node_sites import NodeSites
 from protocols.abilities import Ability
+from protocols.features import SICK, commit_s_in
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget, budget_in
-from protocols.types import Duration, Instant, NodeId
+from protocols.types import SECOND, Duration, Instant, NodeId
 
 
 class Directory:
@@ -42,6 +43,8 @@ class Directory:
         self.budgets: dict[NodeId, TransferBudget] = {}
         """The transfer budgets of this node and its neighbours, whose presences may be stale."""
         self._sites = SiteDirectory(self.members)
+        self._commit_s: dict[NodeId, int] = {}
+        """The duration of a commit on each member whose disk is slow."""
         self._repeated_at: dict[NodeId, Instant] = {}
         """The issue time of each listed node's latest presence, even if it repeats the roster's."""
 
@@ -69,9 +72,13 @@ class Directory:
             self.unlisted[member.node] = member
             self._sites.update(member, known)
             self.tags.add(member.node)
+        self._commit_s.pop(member.node, None)
+        if commit_s := commit_s_in(member.presence.features):
+            self._commit_s[member.node] = commit_s
         return not same
 
     def remove(self, node: NodeId) -> None:
+        self._commit_s.pop(node, None)
         member = self.unlisted.pop(node, None)
         if member is not None:
             self._sites.remove(member)
@@ -136,6 +143,19 @@ class Directory:
         """Return whether a node has an ability. An unknown node has those that are assumed."""
         member = self.members.get(node)
         return ability.is_assumed if member is None else ability.feature in member.presence.features
+
+    def is_sick(self, node: NodeId) -> bool:
+        """Return whether a node has announced that its disk is full, locked or stalled."""
+        member = self.members.get(node)
+        return member is not None and SICK in member.presence.features
+
+    def commit_delay_ns(self, node: NodeId) -> Duration:
+        """Return the real time that slow disks add to a request to a node and to its reply.
+
+        At each end, a message may wait for the commit in progress and then for its own.
+        """
+        slow = self._commit_s
+        return 2 * SECOND * (slow.get(self.me, 0) + slow.get(node, 0)) if slow else 0
 
     def budget_of(self, node: NodeId) -> TransferBudget:
         """Return a node's transfer budget. An unknown node has the default, the smallest one."""

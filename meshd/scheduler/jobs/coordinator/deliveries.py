@@ -87,6 +87,7 @@ class Deliveries:
         assert row.output is not None and row.holder is not None
         trip_ns = self._loads.trip_ns(job.sink, now)
         patience_ns = DELIVERY_NS + self._router.local_health.allowance_ns
+        patience_ns += self._router.directory.commit_delay_ns(job.sink)
         is_announced = progress.is_pending(trip_ns, patience_ns, now)
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []

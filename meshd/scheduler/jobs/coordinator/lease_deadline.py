@@ -135,7 +135,8 @@ class LeaseDeadlines:
         if (node, patience_ns) not in deadlines:
             trip_ns = self._loads.trip_ns(node, now)
             slack_ns = self._router.local_health.slack_ns
-            wait_ns = self._router.pace.stretch(patience_ns) + 2 * slack_ns
+            commits_ns = self._router.directory.commit_delay_ns(node)
+            wait_ns = self._router.pace.stretch(patience_ns + commits_ns) + 2 * slack_ns
             wait_ns += self.thin_allowance_ns(node, now)
             leaves_at = now + trip_ns + wait_ns
             route = self._router.predict(node, self._me, leaves_at)

@@ -36,6 +36,7 @@ class GuardianRoutes:
         """
         route = self._router.predict(self._me, node, at)
         allowance_ns = self._router.local_health.slack_ns + self._rates.blocking_ns(node, at)
+        allowance_ns += self._pace.stretch(self._router.directory.commit_delay_ns(node)) // 2
         return allowance_ns + (0 if route is None else route.travel_ns)
 
     def gap_ns(self, node: NodeId, at: Instant) -> Duration:
