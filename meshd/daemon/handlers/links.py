@@ -131,6 +131,7 @@ class LinksApi:
         if link is None:
             driver.post(StandingLinkRequested(node, address, wanted=False))
             raise _connect_failure(address, [note for note in notes if note.code in _FAILURES])
+        await driver.wait_for_commits()  # A crash must not forget the standing link.
         warnings = []
         if any(note.code == "sky-mismatch" for note in notes):
             warnings.append("the nodes differ in sky or link policy, so they predict other passes")
@@ -153,7 +154,7 @@ class LinksApi:
         if node == self._me:
             raise InputError("own-node", f"{request.node!r} is this daemon itself")
         warning = self._redial_warning(node)
-        self._driver.post(StandingLinkRequested(node, "", wanted=False))
+        await self._driver.submit(StandingLinkRequested(node, "", wanted=False))
         planned = self._node.router.contact_end(node, self._clock.now())
         if planned is None:
             await self._driver.wait_until(lambda: neighbours.ready_link(node) is None, DISCONNECT_S)
