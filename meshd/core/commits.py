@@ -11,6 +11,14 @@ Row: TypeAlias = tuple[str, bytes | None]
 
 E = TypeVar("E")
 
+WRITE_BARRIER = Persist("write-barrier", None)
+"""The deletion of a row that never exists, which makes later effects wait for all earlier writes.
+
+A node's memory is ahead of its disk while a commit is pending. A confirmation that is read from
+memory, such as the answer to a retransmitted request, must therefore follow this barrier
+unless its event writes a row anyway.
+"""
+
 _UNDELAYED = frozenset((RunShard, StopShard, ReadBlob))
 """The types of the effects that never wait for a commit."""
 

@@ -19,6 +19,7 @@ import msgspec
 
 from meshd.base.waits import Backoff
 from meshd.core import Effect, FilesWanted, Persist
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.rows import RowKind, RowPolicy, decode_time
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
@@ -279,7 +280,8 @@ class JobRemovals:
         for folder in folders or ():
             effects += self._remove_outputs(folder, set(), source, now)
         answer = self._courier.send(source, JobsRemoved(request.jobs, folders), now)
-        return persist_first([*effects, answer])
+        # A retransmitted request deletes nothing, but the first deletions may still be pending.
+        return persist_first([*effects, WRITE_BARRIER, answer])
 
     def _record(self, job: JobId, by: Requester) -> list[Effect]:
         """Log a removal with its tombstones, so that they survive a restart."""

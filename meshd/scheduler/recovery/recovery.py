@@ -28,6 +28,7 @@ from meshd.core import (
     StatementAccepted,
     TimerFired,
 )
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.refusals import refusal
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
@@ -229,9 +230,8 @@ class JobRecovery:
             case ReadRecord() if self._scheduler.archive.lacks([message.job]):
                 return self._scheduler.archive.defer(arrived, (message.job,))
             case ReadRecord():
-                return [
-                    self._courier.send(source, read_record(self._scheduler, source, message), now)
-                ]
+                page = read_record(self._scheduler, source, message)
+                return [WRITE_BARRIER, self._courier.send(source, page, now)]
             case JobsFound():
                 return self._on_found(source, message, now)
             case RecordPage():

@@ -21,6 +21,7 @@ from meshd.core import (
     Persist,
     Started,
 )
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.residents import RemoveResident, ResidentView, StartResident, StopResident
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
@@ -192,7 +193,7 @@ class ResidentOrigin:
         leaves_room = report.stamp < NANOSECONDS_MAX - HOUR and report.ordered < COUNT_MAX // 2
         if not leaves_room or (node != self._context.me and self._trust.distrust_reason(node)):
             return []
-        effects: list[Effect] = []
+        effects: list[Effect] = [WRITE_BARRIER]  # An earlier copy may have removed the node's row.
         if member := self._reporter(node, report):
             last = member.report
             if last and last.booted_at == report.booted_at and last.sent_at > report.sent_at:

@@ -19,10 +19,10 @@ from meshd.core import (
     Effect,
     LoadBlob,
     OwnerKind,
-    Persist,
     ServiceUpdateWanted,
     WriteBlob,
 )
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.identity import identity_of
@@ -45,7 +45,7 @@ from meshd.scheduler.services.replies import (
     outcome_reply,
     reported_log,
 )
-from meshd.scheduler.services.service import LOGGED_TURNS_MAX, SERVICE_ROW, LoggedTurn, Service
+from meshd.scheduler.services.service import LOGGED_TURNS_MAX, LoggedTurn, Service
 from meshd.scheduler.services.status import named, status_of
 from meshd.scheduler.services.unguarded import SERVICES_MAX, Services
 from protocols.bounds import GUARDIANS_MAX, ROW_BYTES_MAX
@@ -61,9 +61,6 @@ from protocols.service import (
     interval_fault,
 )
 from protocols.types import SECOND, Cid, Instant, JobId, NodeId
-
-_WRITE_BARRIER = Persist(SERVICE_ROW.prefix, None)
-"""The deletion of a row that never exists. A message after it waits for all earlier writes."""
 
 _Decision: TypeAlias = Callable[[ServiceGroup, ServiceCall, Instant], ServiceReply | None]
 """A function that returns the reply to a call, or None if no committed state decides it yet."""
@@ -307,7 +304,7 @@ class CallServer:
         if call.holders is not None:
             known = (*group.guardians, group.definition.origin) if group else ()
             effects += self._removals.add(call.service, (*call.holders, *known), now)
-        return effects + self._send(source, ServiceReply(call.number), now)
+        return [*effects, WRITE_BARRIER, *self._send(source, ServiceReply(call.number), now)]
 
     def _await_commit(self, source: NodeId, call: ServiceCall, decide: _Decision) -> None:
         remember(self._pending, (source, call.number), (call, decide), CALLS_MAX)
@@ -403,7 +400,7 @@ class CallServer:
             return self._reply(source, call, outcome_reply(name, row.spec, call, outcome), now)
         reply = _status_reply(call, self._unguarded_status(service, now))
         if source != self._me:  # A local answer waits for the disk.
-            return [_WRITE_BARRIER, *self._send(source, reply, now)]
+            return [WRITE_BARRIER, *self._send(source, reply, now)]
         return self._reply(source, call, reply, now)
 
     def _discard_at_home(
@@ -456,6 +453,19 @@ class CallServer:
         return ServiceReply(call.number, logs=logs, logged_turns=turns, log_loss=loss)
 
     def _reply(
+        self, node: NodeId, call: ServiceCall, reply: ServiceReply, now: Instant
+    ) -> list[Effect]:
+        """Send a reply, once what it reports is on some node's disk.
+
+        A quorum has stored whatever a group has committed, but a node that decides alone is ahead
+        of its disk. The driver already makes the answers to this node's own users wait.
+        """
+        group = self._guarded.find(call.service)
+        is_alone = group is None or group.raft.hard_state.voters == (self._me,)
+        effects = self._send_with_state(node, call, reply, now)
+        return [WRITE_BARRIER, *effects] if is_alone and node != self._me else effects
+
+    def _send_with_state(
         self, node: NodeId, call: ServiceCall, reply: ServiceReply, now: Instant
     ) -> list[Effect]:
         """Send a reply, after reading the first bytes of its state if it needs them."""

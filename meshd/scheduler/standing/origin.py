@@ -30,6 +30,7 @@ from meshd.core import (
     StatementAccepted,
     TimerFired,
 )
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.refusals import refusal
 from meshd.core.storage import Retention
 from meshd.core.trust.trust import Trust
@@ -299,7 +300,8 @@ class StandingOrigin:
             return []
         job = self.jobs.get(untagged(report.job))
         if job is None or job.row.order.job != report.job or node not in job.members:
-            return [self._courier.send(node, StandingStop(report.job, discard=True), now)]
+            discard = StandingStop(report.job, discard=True)  # The removal may still be pending.
+            return [WRITE_BARRIER, self._courier.send(node, discard, now)]
         member = job.members[node]
         effects = self._on_incarnation(member, report)
         effects += self._on_version(job, member, report, now)

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from meshd.base.waits import Pace
 from meshd.core import BlobWanted, Effect, OwnerKind, ReportJob
+from meshd.core.commits import WRITE_BARRIER
 from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -87,7 +88,7 @@ class Checkpoints:
         if row is None or row.saved is None or row.saved_inputs != checkpoint.inputs:
             return []
         stored = CheckpointStored(checkpoint.job, checkpoint.shard, epoch, row.saved_ns)
-        return [self._messenger.send(holder, stored, now)]
+        return [WRITE_BARRIER, self._messenger.send(holder, stored, now)]
 
     def on_blob_failed(self, cid: Cid) -> None:
         """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""

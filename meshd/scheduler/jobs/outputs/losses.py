@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from meshd.base.names import some_names
 from meshd.core import Effect, FilesWanted
+from meshd.core.commits import WRITE_BARRIER
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.routing.availability import AwaitedRole, Reachability
@@ -112,7 +113,8 @@ class LossDetector:
             files = self._census.own(question.folder)
             shards = {*recorded, *(shard_of(file, question.folder) for file in files)}
         kept = [shard for shard in shards if shard is not None]
-        return [self._courier.send(source, ShardsKept.of(question, kept, is_in_charge), now)]
+        answer = ShardsKept.of(question, kept, is_in_charge)
+        return [WRITE_BARRIER, self._courier.send(source, answer, now)]
 
     def _may_ask(self, node: NodeId, job: JobId) -> bool:
         homes = {row.scheduler for row in self._scheduler.sink.rows_of(job)}

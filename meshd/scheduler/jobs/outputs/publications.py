@@ -35,6 +35,7 @@ from meshd.core import (
     TrustRevoked,
     VerdictChanged,
 )
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.deadlines import DeadlineReporter
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
@@ -266,7 +267,7 @@ class Publications(DeadlineReporter):
             case AskDelivered() if self._scheduler.archive.lacks([message.outputs.job]):
                 return self._scheduler.archive.defer(event, (message.outputs.job,))
             case AskDelivered() if answer := self._answer(message):
-                return [self._courier.send(source, answer, now)]
+                return [WRITE_BARRIER, self._courier.send(source, answer, now)]
             case OutputsSettled():
                 return self.unsettled.on_answer(source, message, now)
         return self._on_aftercare(source, message, now)
@@ -366,7 +367,7 @@ class Publications(DeadlineReporter):
         kept_at = shard.offer.ends_at + DOUBT_NS
         if self._needs_other_holder(made, now):
             made.forget_second()
-        effects: list[Effect] = []
+        effects: list[Effect] = [WRITE_BARRIER]  # An earlier request may have published the files.
         run = RunFiles(made.listing, made.files, made.second, made.is_foreign)
         if not made.is_published and (refusal := self._refusal((made.outputs, 0), run)):
             return [self._refuse(made, shard.scheduler, refusal, now)]

@@ -12,6 +12,7 @@ import zlib
 from dataclasses import dataclass
 
 from meshd.core import Effect, Note
+from meshd.core.commits import WRITE_BARRIER
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.published import PublishedFiles
@@ -145,4 +146,4 @@ class SurplusCopies:
                     return []
                 surplus.append(file.name)
         reply = CopiesChecked(request.nonce, self._checksum(source), tuple(surplus))
-        return [self._courier.send(source, reply, now)]
+        return [WRITE_BARRIER, self._courier.send(source, reply, now)]
