@@ -16,6 +16,7 @@ These invariants of scheduling hold in every run:
 
 These invariants of storage and standing jobs hold in every run:
 
+- A node confirms nothing to another that is only in its memory while a commit is pending.
 - No run that succeeds has used damaged content, and no node sends any.
 - Each damage is reported once, and fails at most eight runs for each slot of its node.
 - A store stays within its limit, and evicts no blob that its node has pinned.
@@ -34,6 +35,7 @@ from __future__ import annotations
 from sim.invariants.blobs import FetchRetries
 from sim.invariants.bounds import ResourceBounds
 from sim.invariants.children import ChildResults
+from sim.invariants.confirmations import StoredConfirmations
 from sim.invariants.encryption import PayloadSecrecy
 from sim.invariants.energy import EnergyConservation
 from sim.invariants.files import FileKeeping
@@ -84,6 +86,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     PayloadSecrecy,
     CustodyConservation,
     LetterDelivery,
+    StoredConfirmations,
     RecordMonotonicity,
     RecordAuthorization,
     CertificateRenewals,
