@@ -121,7 +121,7 @@ class LinksApi:
             return failed or neighbours.ready_link(node) is not None
 
         with driver.subscribe(concerned) as subscription:
-            driver.post(StandingLinkRequested(node, address))
+            await driver.submit(StandingLinkRequested(node, address))
             await driver.wait_until(settled, CONNECT_S)
             if neighbours.ready_link(node) is not None:
                 directory = self._node.router.directory
@@ -131,7 +131,6 @@ class LinksApi:
         if link is None:
             driver.post(StandingLinkRequested(node, address, wanted=False))
             raise _connect_failure(address, [note for note in notes if note.code in _FAILURES])
-        await driver.wait_for_commits()  # A crash must not forget the standing link.
         warnings = []
         if any(note.code == "sky-mismatch" for note in notes):
             warnings.append("the nodes differ in sky or link policy, so they predict other passes")

@@ -162,7 +162,9 @@ def play(*actions: str, duration_s: int = 15) -> None:
         duration = "{duration_s}s"
         members = ["a", "b", "c"]
         node = {{ commit = "100ms" }}
-        cables = [{{ between = ["a", "b"] }}, {{ between = ["a", "c"] }}, {{ between = ["b", "c"] }}]
+        cables = [
+            {{ between = ["a", "b"] }}, {{ between = ["a", "c"] }}, {{ between = ["b", "c"] }}
+        ]
         timeline = [{", ".join("{" + action + "}" for action in actions)}]
     """
     if details := StoredScenario(parse_scenario(text), 1).run().details:
