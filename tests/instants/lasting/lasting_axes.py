@@ -94,6 +94,15 @@ LINK_FAULTS: dict[str, Keys] = {
     "lossy": {"do": "disturb", "loss": 0.2},
 }
 
+DISK_FAULTS: dict[str, Keys] = {
+    "no-space": {"do": "fill-disk", "how": "full"},
+    "locked": {"do": "fill-disk", "how": "locked"},
+    "hung": {"do": "fill-disk", "how": "hangs"},
+}
+"""The faults of a node under which its commits wait, whereas `full` only refuses blobs."""
+
+FAULTS = NODE_FAULTS | LINK_FAULTS | DISK_FAULTS
+
 
 def _action(do: str, node: str = "a", at_s: float = BEGIN_S, **keys: Any) -> Keys:
     return {"do": do, "from": node, "at": f"{at_s}s", **keys}
@@ -161,4 +170,6 @@ FEATURES = {
             _action("update-resident", canary="b", healthy_after="2s", program_bytes=70_000),
         ]
     ),
+    # The service's first leader is b, which has nothing to write between its two turns.
+    "idle": Feature([_action("serve", "b", 3, turns=2, every="90s", guardians=3)]),
 }

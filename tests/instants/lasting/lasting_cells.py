@@ -7,8 +7,10 @@ from itertools import product
 from typing import NamedTuple
 
 from tests.instants.lasting.lasting_axes import (
+    DISK_FAULTS,
     DURATIONS_S,
     EARLY_S,
+    FAULTS,
     FEATURES,
     LINK_FAULTS,
     MESHES,
@@ -34,12 +36,16 @@ CI_CELLS = (
     "model:ring:isolated:b:during:15m",
     "letters:line:drained:d:before:15m",
     "resident:ring:cut:ab:during:15m",
+    "ledger:ring:no-space:a:during:15m",
+    "copies:ring:locked:c:before:15m",
+    "idle:ring:hung:b:during:15m",
 )
 """The cells that CI runs. They have each feature, mesh and fault at least once."""
 
 MODEL_CELLS = (
     *(f"model:ring:{fault}:b:{onset}:15m" for fault in NODE_FAULTS for onset in ONSETS),
     *(f"model:ring:{fault}:ab:during:15m" for fault in LINK_FAULTS),
+    *(f"model:ring:{fault}:b:during:15m" for fault in DISK_FAULTS),
     "model:ring:dead:a:during:15m",
     "model:line:dead:b:before:15m",
     "model:line:full:b:before:15m",
@@ -47,6 +53,12 @@ MODEL_CELLS = (
     "model:passes:drained:d:before:15m",
 )
 """The cells of served models. Few wait out their fault, because that takes up to 17 CPU s."""
+
+LEADER_CELLS = (
+    *(f"ledger:ring:{fault}:a:during:15m" for fault in ("full", *DISK_FAULTS)),
+    *(f"idle:ring:{fault}:b:during:15m" for fault in ("full", *DISK_FAULTS)),
+)
+"""The cells that strike the disk of a service's first leader, while it is busy or idle."""
 
 LONG_CELLS = (
     "plain:line:dead:b:before:2h",
@@ -64,6 +76,7 @@ LONG_CELLS = (
     "ledger:line:dead:d:before:2h",
     "letters:line:dead:d:before:2h",
     "resident:passes:dead:b:during:2h",
+    "idle:line:hung:d:before:2h",
 )
 """The faults of two hours. Each strikes what the work needs, or the run would end long before."""
 
@@ -110,18 +123,18 @@ class Cell(NamedTuple):
         times = {"at": f"{self.fault_begin_s}s", "for": f"{DURATIONS_S[self.duration]}s"}
         if self.fault in LINK_FAULTS:
             return {**LINK_FAULTS[self.fault], "between": [*self.victim], **times}
-        return {**NODE_FAULTS[self.fault], "nodes": self.victim, **times}
+        return {**FAULTS[self.fault], "nodes": self.victim, **times}
 
 
 def all_cells() -> Iterator[Cell]:
     """Yield every combination in which the user can ask for the work."""
-    for axes in product(FEATURES, MESHES, NODE_FAULTS | LINK_FAULTS, DURATIONS_S):
+    for axes in product(FEATURES, MESHES, FAULTS, DURATIONS_S):
         yield from _variants(*axes)
 
 
 def chosen_cells() -> list[Cell]:
     """Return the cells that run by default."""
-    named = map(Cell.from_name, (*CI_CELLS, *MODEL_CELLS, *LONG_CELLS))
+    named = map(Cell.from_name, (*CI_CELLS, *MODEL_CELLS, *LEADER_CELLS, *LONG_CELLS))
     return [*dict.fromkeys((*_covering_array(), *named))]
 
 
@@ -132,7 +145,7 @@ def _covering_array() -> Iterator[Cell]:
     at both onsets. All faults of one feature and mesh are spread over the victims too.
     """
     features = (feature for feature in FEATURES if feature != "model")
-    axes = (features, MESHES, NODE_FAULTS | LINK_FAULTS)
+    axes = (features, MESHES, FAULTS)
     for (row, feature), (column, mesh), (layer, fault) in product(*map(enumerate, axes)):
         if variants := [*_variants(feature, mesh, fault, "15m")]:
             yield variants[(row + 2 * column + layer) % len(variants)]
@@ -140,7 +153,7 @@ def _covering_array() -> Iterator[Cell]:
 
 def _variants(feature: str, mesh: str, fault: str, duration: str) -> Iterator[Cell]:
     """Yield a cell for each victim and onset."""
-    if (feature, mesh) == ("ledger", "passes"):
+    if feature in ("ledger", "idle") and mesh == "passes":
         return  # A service's three guardians must stay in contact with each other.
     victims = MESHES[mesh].links if fault in LINK_FAULTS else NODES
     for onset, victim in product(ONSETS, victims):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tests.instants.lasting.lasting_axes import FEATURES
+from tests.instants.lasting.lasting_axes import DISK_FAULTS, FEATURES
 from tests.instants.lasting.lasting_cells import Cell
 from tests.instants.lasting.lasting_runs import Ending, run_cell
 
@@ -17,6 +17,9 @@ SUCCESSES = {"completed", "served", "answered", "ok", "updated"}
 
 SLACK_S = 90
 """Time by which work may end later than beside a dead node, whose silence is noticed sooner."""
+
+_REFUSING = ("full", *DISK_FAULTS)
+"""The faults under which a node stays in the mesh, but cannot keep a result or a copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +58,7 @@ class Exemption:
 def _is_sink_full(difference: Difference) -> bool:
     cell = difference.cell
     jobs = (each for each in FEATURES[cell.feature].timeline if each["do"] == "submit")
-    return cell.fault == "full" and any(job["to"] == cell.victim for job in jobs)
+    return cell.fault in _REFUSING and any(job["to"] == cell.victim for job in jobs)
 
 
 def _waits_for_room(difference: Difference) -> bool:
@@ -68,7 +71,7 @@ def _waits_for_room(difference: Difference) -> bool:
 def _waits_for_copy(difference: Difference) -> bool:
     """Return whether a job ends within one backoff after its only second holder has recovered."""
     cell = difference.cell
-    is_refusing = cell.feature in ("copies", "operators") and cell.fault in ("drained", "full")
+    is_refusing = cell.feature in ("copies", "operators") and cell.fault in ("drained", *_REFUSING)
     is_stalled = difference.control.at_s >= cell.fault_end_s
     return is_refusing and is_stalled and difference.ending.at_s <= difference.control.at_s + 120
 

@@ -16,7 +16,7 @@ from sim.scenario.files import scenario_from_mapping
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 from sim.world import World
-from tests.instants.lasting.lasting_axes import BEGIN_S, FEATURES, MESHES
+from tests.instants.lasting.lasting_axes import BEGIN_S, DISK_FAULTS, FEATURES, MESHES
 from tests.instants.lasting.lasting_cells import Cell
 
 SEED = 1
@@ -41,7 +41,7 @@ class Ending:
 
 
 def scenario_of(cell: Cell) -> Scenario:
-    """Return a cell's scenario. It leaves the invariants, which are slow, to the swarm."""
+    """Return a cell's scenario. The invariants are slow, so only a sick disk has them."""
     feature = FEATURES[cell.feature]
     layout = MESHES[cell.mesh]
     end_s = cell.fault_end_s + layout.recovery_s
@@ -51,7 +51,7 @@ def scenario_of(cell: Cell) -> Scenario:
         "mode": "full",
         "duration": f"{end_s}s",
         "sample_every": f"{end_s}s",
-        "invariants": False,
+        "invariants": cell.fault in DISK_FAULTS,
         "node": {"operators": feature.operators, **roster},
         "timeline": feature.timeline + ([cell.fault_action()] if cell.fault else []),
     }

@@ -8,7 +8,7 @@ import pytest
 
 from sim.scenario.files import parse_scenario
 from tests.instants.lasting.__main__ import main
-from tests.instants.lasting.lasting_axes import FEATURES, LINK_FAULTS, MESHES, NODE_FAULTS
+from tests.instants.lasting.lasting_axes import FAULTS, FEATURES, MESHES
 from tests.instants.lasting.lasting_bugs import BUGS
 from tests.instants.lasting.lasting_cells import CI_CELLS, Cell, all_cells, chosen_cells
 from tests.instants.lasting.lasting_rules import EXEMPTIONS, NO_WORSE_THAN_DEAD, SAME_OUTCOME
@@ -61,7 +61,7 @@ def test_the_chosen_cells_strike_every_victim_with_every_fault_at_both_onsets():
 
 def test_ci_and_the_manual_have_each_feature_mesh_and_fault():
     page = (DOCS / "reference" / "histories.md").read_text()
-    for word in (*FEATURES, *MESHES, *NODE_FAULTS, *LINK_FAULTS):
+    for word in (*FEATURES, *MESHES, *FAULTS):
         assert any(word in Cell.from_name(name) for name in CI_CELLS), word
         assert f"`{word}`" in page
 
