@@ -673,6 +673,13 @@ class Node:
                 parts |= HOLDERS[kind]
         return parts
 
+    def _overtakes_write(self, payload: PayloadOffered, stack: list[_Step]) -> bool:
+        """Return whether a payload to this node itself would be handled before an earlier write.
+
+        The rows that its receiver writes would then be overwritten by that write's older values.
+        """
+        return payload.destination == self.config.node and Persist in map(type, stack)
+
     def _run(self, stack: list[_Step], now: Instant) -> list[Effect]:
         """Take steps from the end of a stack until it is empty, and return the driver's effects.
 
@@ -702,7 +709,7 @@ class Node:
                 elif kind is Note:
                     self.refusals.on_note(step, now)
                     stack += self._deliveries_of(ProblemNoted(step)) if step.code in NOTED else ()
-            elif kind is PayloadOffered and self._commits:
+            elif kind is PayloadOffered and (self._commits or self._overtakes_write(step, stack)):
                 # Once the forwarder has a packet, any later event may send it. A payload that
                 # follows a write therefore goes to the driver, which posts it after the commit.
                 effects.append(step)

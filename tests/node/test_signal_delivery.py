@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from meshd.core import Leaving, Note
+from meshd.core import Leaving, Note, PayloadArrived, PayloadOffered, Persist
 from meshd.node import node as limits
 from tests.node.call_counts import settled_mesh
 
@@ -51,3 +51,15 @@ def test_a_cycle_of_signals_fails_an_assertion_and_does_not_hang(monkeypatch):
     monkeypatch.setattr(limits, "_STEPS_MAX", 1_000)
     with pytest.raises(AssertionError, match="signal each other for ever"):
         codes_of_chain(1_000)
+
+
+def test_a_payload_to_the_node_itself_is_not_handled_before_an_earlier_write():
+    """Otherwise the receiver's newer row would precede the older one, and be overwritten by it."""
+    world = settled_mesh()
+    node = world.node("a")
+    payload = PayloadOffered(b"p" * 16, node.config.node, "port", b"", 10**9)
+    write = Persist("row", b"older")
+    node.membership.handle = lambda event, now: [payload, write]
+    effects = node.handle(Leaving(), world.now)
+    assert payload in effects and write in effects
+    assert not any(isinstance(each, PayloadArrived) for each in effects)
