@@ -361,7 +361,7 @@ class StageInputs(Invariant):
         self._unanswered: dict[tuple[NodeId, JobId, int | None], NodeId | None] = {}
         """The holder that has yet to accept a new leader's adoption, by (leader, job, shard)."""
         self._forgotten: set[tuple[NodeId, Lease]] = set()
-        """Offers that a coordinator may repeat with other inputs, because its disk was rolled back.
+        """Offers that a coordinator may repeat with other inputs, because its disk lacks them.
 
         The lease holder may have received either version.
         """
@@ -426,6 +426,12 @@ class StageInputs(Invariant):
 
     def on_killed(self, host: Host) -> None:
         self._expired = {each for each in self._expired if each[0] != host.id}
+        for key in (key for key in self._due if key[0] == host.id):
+            job, shard, epoch = key[1]
+            row = host.rows.get(shard_key(job, shard))
+            # An offer whose row the crash has lost was never sent, so its epoch is free again.
+            if row is None or shard_rows.decode(row).epoch < epoch:
+                self._forgotten.add(key)
 
     def _follow_pipelines(self, host: Host, job: ActiveJob, effects: Sequence[Effect]) -> None:
         key = (host.id, job.name)
