@@ -104,7 +104,8 @@ EXEMPTIONS = (
     Exemption(
         "full-sink",
         NO_WORSE_THAN_DEAD,
-        "A job waits for a sink whose store is full, whereas it replaces a dead sink.",
+        "A job waits for a sink whose store is full or whose disk is sick, whereas it replaces a"
+        " dead sink.",
         "copies:passes:full:a:during:15m",
         _is_sink_full,
     ),
@@ -119,8 +120,8 @@ EXEMPTIONS = (
     Exemption(
         "copy-backoff",
         NO_WORSE_THAN_DEAD,
-        "If the only node for a second copy is drained or full, it is asked again with backoff, so"
-        " the job can resume up to two minutes later than after a restart.",
+        "If the only node for a second copy is drained, full or sick, it is asked again with"
+        " backoff, so the job can resume up to two minutes later than after a restart.",
         "operators:line:drained:c:before:15m",
         _waits_for_copy,
     ),
