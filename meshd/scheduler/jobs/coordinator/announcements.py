@@ -89,6 +89,14 @@ class Announcement:
     """Arrival time of the last announcement, as predicted when it was sent."""
     retry_at: Instant = 0
     """Time before which the result is not announced again to a sink that had no room."""
+    was_sink_sick: bool = False
+    """Whether the sink's disk was sick when the announcement was last considered."""
+
+    def follow_sink(self, *, is_sick: bool) -> None:
+        """End the backoff once the sink says that its disk is sound again."""
+        if self.was_sink_sick and not is_sick:
+            self.retry_at = 0
+        self.was_sink_sick = is_sick
 
     def is_pending(self, trip_ns: Duration, patience_ns: Duration, now: Instant) -> bool:
         """Return whether a result announcement was sent to the sink and has not timed out yet.

@@ -88,6 +88,7 @@ class Deliveries:
         trip_ns = self._loads.trip_ns(job.sink, now)
         patience_ns = DELIVERY_NS + self._router.local_health.allowance_ns
         patience_ns += self._router.directory.commit_delay_ns(job.sink)
+        progress.follow_sink(is_sick=self._router.directory.is_sick(job.sink))
         is_announced = progress.is_pending(trip_ns, patience_ns, now)
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []
