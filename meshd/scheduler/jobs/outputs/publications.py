@@ -31,6 +31,7 @@ from meshd.core import (
     ShardFinished,
     Started,
     StatementAccepted,
+    StoreChanged,
     TimerFired,
     TrustRevoked,
     VerdictChanged,
@@ -44,6 +45,7 @@ from meshd.network.files.published import PublishedFiles
 from meshd.routing.availability import PATIENCE, AwaitedRole, Reachability
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
+from meshd.scheduler.jobs.coordinator.setbacks import STORE_FAILED
 from meshd.scheduler.jobs.holder.held_shard import Lease
 from meshd.scheduler.jobs.outputs.census import OutputCensus
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
@@ -227,7 +229,9 @@ class Publications(DeadlineReporter):
             case StatementAccepted(author=node, body=Presence()):
                 self.copies.on_news(node, now)
                 self.surplus.watch(node, now)
-                return self.disposal.ask_for_list(node, now)
+                return [*self._leave_if_sick(node, now), *self.disposal.ask_for_list(node, now)]
+            case StoreChanged(code=code):
+                return self._give_up_publishing(now) if code else []
             case VerdictChanged(node=node) | TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.copies.on_news(node, now)
                 self.surplus.watch(node, now)
@@ -363,6 +367,9 @@ class Publications(DeadlineReporter):
         shard = self._scheduler.runner.held.get(made.lease)
         if shard is None:  # It has been adopted, and the new leader will ask again.
             return []
+        if code := self._scheduler.runner.admission.disk_refusal:
+            sick = OutputRefusal(code, "its node cannot write to its disk", is_temporary=True)
+            return [self._refuse(made, shard.scheduler, sick, now)]
         guardians = tuple(dict.fromkeys((shard.scheduler, *shard.offer.guardians)))
         kept_at = shard.offer.ends_at + DOUBT_NS
         if self._needs_other_holder(made, now):
@@ -396,6 +403,25 @@ class Publications(DeadlineReporter):
             effects = self._publish(publication, run, now)
         reply = OutputsPublished(*made.lease, "ok", "", made.second)
         return [*effects, self._reply(shard.scheduler, reply, now)]
+
+    def _give_up_publishing(self, now: Instant) -> list[Effect]:
+        """Refuse the accepted runs, whose replies may wait for a sick disk.
+
+        A coordinator that already has its reply ignores this one.
+        """
+        accepted = [made for made in self._made.values() if made.lease is not None]
+        return [effect for made in accepted for effect in self._proceed(made, 1, now)]
+
+    def _leave_if_sick(self, node: NodeId, now: Instant) -> list[Effect]:
+        """Ask another node for the copies that a node with a sick disk has not confirmed."""
+        effects: list[Effect] = []
+        if self._made and self._router.directory.is_sick(node):
+            for made in [each for each in self._made.values() if each.second == node]:
+                if not made.is_published:
+                    made.refusals[node] = OutputRefusal(STORE_FAILED)
+                    made.forget_second()
+                    effects += self._proceed(made, 2, now)
+        return effects
 
     def _publish(self, publication: UnsettledOutputs, run: RunFiles, now: Instant) -> list[Effect]:
         if run.other is not None:
@@ -519,7 +545,7 @@ class Publications(DeadlineReporter):
                 idle = directory.members[node].presence.idle
                 is_idle = idle is not None and not idle.slots
                 is_across = is_in_orbit(node) != is_in_orbit(self._me)
-                rank = (node != partner, is_across, is_idle, node == sink)
+                rank = (directory.is_sick(node), node != partner, is_across, is_idle, node == sink)
                 ranks.append((*rank, availability.expected_at, node))
         return min(ranks)[-1] if ranks else None
 
