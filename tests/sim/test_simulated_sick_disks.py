@@ -11,6 +11,8 @@ from meshd.daemon import driver
 from protocols.types import SECOND
 from sim import Simulation
 from sim.engine.sick_disk import RETRY_COMMIT_NS, STORE_TIMEOUT_NS, SickDisk
+from sim.fuzz.seed_run import run_scenario
+from sim.scenario.files import scenario_from_mapping
 from sim.world import World
 from tests.sim.sample_worlds import cabled
 
@@ -28,7 +30,8 @@ class Bench:
             self.disk.add(each)
 
     def note(self, what):
-        what = what.code or "sound" if isinstance(what, StoreChanged) else what
+        if isinstance(what, StoreChanged):
+            what = what.code or ("slow" if what.commit_s else "sound")
         self.log.append((self.world.now / SECOND, what))
 
     def commit(self, *names):
@@ -90,7 +93,10 @@ def test_a_hanging_write_holds_the_blob_effects_behind_it_and_is_noticed():
 def test_a_slow_disk_commits_in_groups_and_is_not_called_sick(write_s):
     bench = Bench(write_s=write_s, is_needed=True)
     bench.commit("a", "b", "c")
-    assert bench.until(600) == [(write_s, "a"), (2 * write_s, "b"), (2 * write_s, "c")]
+    log = bench.until(600)
+    commits = [each for each in log if each[1] != "slow"]
+    assert commits == [(write_s, "a"), (2 * write_s, "b"), (2 * write_s, "c")]
+    assert len(log) - len(commits) == (write_s > 1)
 
 
 PAIR = {"members": ["a", "b"], "cables": [{"between": ["a", "b"]}], "duration": "3m"}
@@ -124,3 +130,14 @@ def test_a_crash_at_the_end_of_a_stall_loses_what_waited():
         world.sick_disk(host).remove("locked")
         world.run_for(20 * SECOND)
         assert (key in host.rows) != crashes
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", ["1s", "3s", "6s"])
+def test_work_completes_on_slow_disks_and_no_node_is_called_sick(commit):
+    job = {"from": "a", "to": "b", "at": "30s", "shards": 4, "estimate_s": 20, "deadline_s": 3600}
+    keys = {"duration": "10m", "node": {"commit": commit}, "jobs": [job]}
+    liveness = {"liveness": {"at": "1m", "within": "9m"}}
+    result = run_scenario(scenario_from_mapping(PAIR | keys | liveness), 1)
+    assert not result.violated, result.details
+    assert [what for what in result.reached if "called sick" in what] == []
