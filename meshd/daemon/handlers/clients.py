@@ -18,6 +18,7 @@ from meshd.daemon.handlers.job_archive import await_records
 from meshd.daemon.handlers.job_work import JobWork
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.host.adapters.libp2p.client_requests import ClientIdentity, JoinHandler
+from meshd.node.requests.job_lookup import find_job
 from meshd.scheduler.jobs.states import Phase
 from protocols import cid as cids
 from protocols.blob import Chunk
@@ -63,7 +64,9 @@ class ClientsApi:
                 return await self._submit(job, spec, caller)
             case Status(job=job):
                 self._check_reader("libp2p Status", job, caller)
-                return _state(self._jobs.summary(job))
+                state = _state(self._jobs.summary(job))
+                await self._jobs.await_stored_end(find_job(self._context, job))
+                return state
             case Result(job=job, first=first):
                 self._check_reader("libp2p Result", job, caller)
                 return self._outputs(job, first)

@@ -25,6 +25,7 @@ from meshd.node.requests.job_inspection import RESUBMIT
 from meshd.node.requests.job_lookup import check_not_expired, find_results
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import (
+    JOB_ROW,
     JobStatus,
     JobView,
     ResultRow,
@@ -67,6 +68,7 @@ class JobResults:
                 "results-evicted" if the sink is another node, and has lost the whole job.
         """
         if view := find_results(self._context, job)[1]:
+            await self.await_stored_end(view)
             await self._check_sink_has_job(view)
         unreadable = await self._await_repairs(find_results(self._context, job)[0])
         outputs = self._outputs(job, *find_results(self._context, job), request, unreadable)
@@ -76,6 +78,21 @@ class JobResults:
             message += f"{unreadable[shards[0]].message}, or use --partial for the other shards"
             raise MeshError(unreadable[shards[0]].code, message)
         return outputs
+
+    async def await_stored_end(self, view: JobView) -> None:
+        """Wait until a crash can no longer take back the end that a view shows, if it shows one.
+
+        A coordinator without other guardians ends a job in memory, ahead of its disk.
+
+        Raises:
+            MeshError: "not-stored" if the end cannot be written to disk yet.
+        """
+        replica = self._scheduler.replicator.replicas.get(view.job)
+        is_replicated = replica is not None and len(replica.raft.hard_state.voters) > 1
+        if view.row.status is JobStatus.RUNNING or is_replicated:
+            return
+        if self._driver.is_unstored(JOB_ROW.prefix + view.job):
+            await self._driver.wait_for_commits()
 
     async def _check_sink_has_job(self, view: JobView) -> None:
         """Raise "results-evicted" rather than send a user to a sink that denies an ended job."""

@@ -85,6 +85,9 @@ class HostDriver(Driver):
                     return await stored.wait()
                 self._check_stored()
 
+    def is_unstored(self, key: str) -> bool:
+        return any(key == written for commit in self._host.disk.unsynced for written, _ in commit)
+
     async def read_rows(self, keys: tuple[str, ...]) -> RowsRead:
         return self._world.rows_at(self._host, keys)
 
