@@ -103,6 +103,7 @@ from meshd.scheduler.standing.origin import StandingOrigin
 from meshd.scheduler.zones.layout import layout_of
 from meshd.scheduler.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
+from protocols.children import CHILD_PORT
 from protocols.cipher import Cipher
 from protocols.features import (
     COMMIT,
@@ -141,8 +142,11 @@ _CHANGE_PRESENCE = frozenset(get_args(_PresenceChange))
 _ALSO_FOR_THE_DRIVER = frozenset((PayloadLost, BlobFailed, ReportJob))
 """The types of the signals that applications need as well as the node's machines."""
 
-_RAFT_PORTS = frozenset((GUARD_PORT, SERVICE_GUARD_PORT))
-"""The ports that a node with a sick disk closes. To Raft that is a partition, and so is safe."""
+_ROLE_PORTS = frozenset((GUARD_PORT, SERVICE_GUARD_PORT, CHILD_PORT))
+"""The ports that a node with a sick disk closes.
+
+To Raft and to the parent of a child job that is a partition, after which they replace the node.
+"""
 
 _PARTS = tuple(Part)
 """The positions of all machines that a node can have, in order."""
@@ -246,12 +250,12 @@ def _positions(mask: int) -> tuple[int, ...]:
     return tuple(part for part in reversed(range(mask.bit_length())) if mask >> part & 1)
 
 
-def _without_raft(effects: list[Effect]) -> list[Effect]:
-    """Return the effects without the Raft messages that this node sends or receives."""
+def _without_roles(effects: list[Effect]) -> list[Effect]:
+    """Return the effects without the messages that this node sends or receives on `_ROLE_PORTS`."""
     return [
         effect
         for effect in effects
-        if not (isinstance(effect, PayloadOffered | PayloadArrived) and effect.port in _RAFT_PORTS)
+        if not (isinstance(effect, PayloadOffered | PayloadArrived) and effect.port in _ROLE_PORTS)
     ]
 
 
@@ -699,7 +703,7 @@ class Node:
                 if part is not None:
                     self._touched |= 1 << part
                     caused = self._machines[part].handle(event, now)
-                    stack += (_without_raft(caused) if self.is_sick else caused)[::-1]
+                    stack += (_without_roles(caused) if self.is_sick else caused)[::-1]
                 elif self.context.retry_queues.on_event(event, now):
                     self._reread_deadlines(self._in_use)
             elif kind not in self._subscribers:

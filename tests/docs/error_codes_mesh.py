@@ -90,13 +90,17 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Another program has locked `store.db`.",
             "Wait for that program, or stop it.",
         ),
+        "store-stalled": (
+            "The disk has not finished a write for several seconds.",
+            "Check the disk; the daemon resumes automatically.",
+        ),
         "store-unavailable": (
             "A commit waits because the daemon lacks memory or file descriptors, or a read failed.",
             "Check those and the disk; the daemon resumes automatically.",
         ),
         "not-stored": (
-            "The database became full or locked during this request, which is still queued in "
-            "memory.",
+            "The disk became full, locked or stalled during this request, which is still queued "
+            "in memory.",
             "Do not repeat the request, unless the daemon stops before the write succeeds.",
         ),
         "store-lost": (

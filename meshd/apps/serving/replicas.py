@@ -88,6 +88,8 @@ A `DropCache` message can overtake the session's last step, which must not recre
 
 _REFUSALS = {
     "draining": "it is drained",
+    "disk-full": "its disk is full",
+    "store-failed": "it cannot write to its disk",
     "remote-not-allowed": "it does not accept remote jobs",
     "kind-not-allowed": "it does not run models",
     "no-slots": "it has no slots",
