@@ -48,6 +48,12 @@ def backup(
             "--force", help="Replace an earlier backup of this node, once the new one is complete."
         ),
     ] = False,
+    resident_folders: Annotated[
+        bool,
+        typer.Option(
+            "--resident-folders", help="Include the folders of this node's resident programs."
+        ),
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -66,7 +72,9 @@ def backup(
     source = Client(home).home
     folder = folder.expanduser().absolute()
     with _copying() as on_progress:
-        checked = back_up(source, folder, on_progress, force=force)
+        checked = back_up(
+            source, folder, on_progress, force=force, resident_folders=resident_folders
+        )
     if json:
         print_json({**_summary(folder, checked), "home": str(source)})
     else:
@@ -203,6 +211,9 @@ def _summary(folder: Path, checked: CheckedBackup) -> dict[str, Any]:
         "damaged": manifest.damaged,
         "damaged_rows": checked.damaged_rows,
         "skipped": manifest.skipped,
+        "resident_folders": checked.folders.included,
+        "resident_folders_left_out": checked.folders.left_out,
+        "changed": checked.folders.changed,
     }
 
 
@@ -222,6 +233,12 @@ def _warn_of_gaps(checked: CheckedBackup) -> None:
     if manifest.skipped:
         lack = f"the backup leaves out {some_names(manifest.skipped)}"
         print_warning(f"{lack}; copy other homes, linked folders and special files separately")
+    if left_out := checked.folders.left_out:
+        lack = f"the backup lacks the folders of these resident programs: {some_names(left_out)}"
+        print_warning(f"{lack}; `meshd backup --resident-folders` includes them")
+    if changed := checked.folders.changed:
+        doubt = f"these files changed while they were copied: {some_names(changed)}"
+        print_warning(f"{doubt}; for a consistent copy, back up while their program is stopped")
 
 
 def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool) -> None:

@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 import sqlite3
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -58,11 +59,13 @@ class FileCopier:
         self._done += size
         self._on_progress(self._done, max(self._done, self._total))
 
-    def measure(self, source: BinaryIO, copy: BinaryIO | None = None) -> BackupFile:
-        """Read a file to its end, write it to `copy` if given, and return its size and hash."""
+    def measure(
+        self, source: BinaryIO, copy: BinaryIO | None = None, size_max: int = sys.maxsize
+    ) -> BackupFile:
+        """Read up to `size_max` bytes, write them to any `copy`, and return their size and hash."""
         hasher = Hasher()
         size = 0
-        while chunk := source.read(CHUNK_BYTES):
+        while chunk := source.read(min(CHUNK_BYTES, size_max - size)):
             hasher.update(chunk)
             size += len(chunk)
             if copy is not None:
@@ -70,20 +73,28 @@ class FileCopier:
             self.advance(len(chunk))
         return BackupFile(size, hasher.cid())
 
-    def copy(self, source: BinaryIO, name: str, *, is_executable: bool = False) -> BackupFile:
+    def copy(
+        self,
+        source: BinaryIO,
+        name: str,
+        *,
+        is_executable: bool = False,
+        size_max: int = sys.maxsize,
+    ) -> BackupFile:
         """Write a file at the relative path `name`. It is durable only after `sync`."""
         for parent in reversed(Path(name).parents[:-1]):
             (self.folder / parent).mkdir(mode=0o700, exist_ok=True)
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         descriptor = os.open(self.folder / name, flags, 0o700 if is_executable else 0o600)
         with os.fdopen(descriptor, "wb") as copy:
-            found = self.measure(source, copy)
+            found = self.measure(source, copy, size_max)
         return BackupFile(found.size, found.cid, is_executable)
 
     def sync(self) -> None:
         """Flush the folder and everything in it to the disk."""
         for path in (*self.folder.rglob("*"), self.folder):
-            fsync_path(path)
+            if not path.is_symlink():
+                fsync_path(path)
             self.advance(0)
 
 

@@ -51,7 +51,7 @@ ROLLED_BACK = (*STATE_FILES, *REBUILT, PROGRAM_DATA)
 LEFT_ALONE = (
     *("lock", "daemon.log*", "compiled", "environments", "residents", "local-mesh", "lost+found"),
     *(".*.new", f"{STORE}.old-*", f"{REPLACED}*", STAGING, RESTORE_MARKER, LABORATORY),
-    RESIDENT_DATA,  # A confined program could link to the key there, and be restored a copy of it.
+    RESIDENT_DATA,  # Only `program_folders` copies it, because that follows no program's links.
 )
 """Patterns of the logs, caches and leftovers, which are neither backed up nor replaced."""
 

@@ -57,12 +57,23 @@ class BackupManifest(msgspec.Struct, frozen=True):
         return msgspec.json.encode(_Envelope(FORMAT, cid_of(content), msgspec.Raw(content)))
 
 
+class FolderSummary(msgspec.Struct, frozen=True):
+    """The folders of resident programs that a backup has or lacks, by the keys of the programs."""
+
+    included: tuple[str, ...] = ()
+    left_out: tuple[str, ...] = ()
+    """The programs that the backup's store knows, but whose folders it lacks."""
+    changed: tuple[str, ...] = ()
+    """The files that changed while they were copied, so that their copies may be inconsistent."""
+
+
 class CheckedBackup(msgspec.Struct, frozen=True):
     """A backup whose files match its manifest, and whose rows have been verified."""
 
     manifest: BackupManifest
     damaged_rows: tuple[str, ...]
     """The keys of the rows that were already damaged in the home."""
+    folders: FolderSummary
 
     @property
     def is_intact(self) -> bool:

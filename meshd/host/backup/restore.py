@@ -25,6 +25,7 @@ from meshd.base.intake.documents import (
 )
 from meshd.host.adapters.atomic_file import fsync_path, write_atomically
 from meshd.host.adapters.clock import system_time_text
+from meshd.host.adapters.home_folder import RESIDENT_DATA
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.identity import load
 from meshd.host.adapters.lost_store import (
@@ -61,6 +62,7 @@ from meshd.host.backup.manifest import (
     damaged_backup,
     read_manifest,
 )
+from meshd.host.backup.program_folders import rebuild_folders, summarise_folders
 from meshd.host.backup.revocations import keep_revocations
 from meshd.host.backup.row_damage import check_store
 from meshd.host.config import FILE, read_settings
@@ -97,7 +99,12 @@ def verify_backup(folder: Path, on_progress: OnProgress) -> CheckedBackup:
             with (folder / name).open("rb") as file:
                 if copier.measure(file).cid != expected.cid:
                     raise damaged_backup(folder / name, "has been altered")
-        return CheckedBackup(manifest, check_store(folder / SNAPSHOT).set_aside)
+        return _checked(folder, manifest, folder / SNAPSHOT)
+
+
+def _checked(folder: Path, manifest: BackupManifest, store: Path) -> CheckedBackup:
+    rows = check_store(store)
+    return CheckedBackup(manifest, rows.set_aside, summarise_folders(folder, manifest, rows.usable))
 
 
 def restore_home(
@@ -123,7 +130,8 @@ def restore_home(
                 staging.mkdir(mode=0o700)
                 copier = FileCopier(staging, on_progress)
                 _stage(folder, manifest, copier)
-                backup = CheckedBackup(manifest, check_store(staging / STORE).set_aside)
+                backup = _checked(staging, manifest, staging / STORE)
+                rebuild_folders(staging, manifest)
                 _move_settings(staging, manifest.homes, home)
                 is_other = _is_another_node(home, manifest.node)
                 kept = [] if is_other else _keep_newer(home, staging)
@@ -245,7 +253,7 @@ def _keep_newer(home: Path, staging: Path) -> list[str]:
     if tombstones:
         write_atomically(staging / TOMBSTONES, b"[%b]" % b",".join(dict.fromkeys(tombstones)))
     names = (path.name for path in staging.iterdir() if (home / path.name).exists())
-    return sorted(name for name in names if not matches(name, ROLLED_BACK))
+    return sorted(name for name in names if not matches(name, (*ROLLED_BACK, RESIDENT_DATA)))
 
 
 def _install(staging: Path, home: Path, kept: list[str]) -> Path | None:
@@ -253,18 +261,33 @@ def _install(staging: Path, home: Path, kept: list[str]) -> Path | None:
     new = {path.name for path in staging.iterdir()}.difference(kept)
     names = (path.name for path in home.iterdir())
     old = [name for name in names if name in new or matches(name, ROLLED_BACK)]
+    if RESIDENT_DATA in old:  # The folders that the backup lacks stay where they are.
+        _check_one_disk(home)
+        programs = {f"{RESIDENT_DATA}/{each.name}" for each in (staging / RESIDENT_DATA).iterdir()}
+        new = new - {RESIDENT_DATA} | programs
+        old.remove(RESIDENT_DATA)
+        old += [name for name in programs if (home / name).exists()]
     folders = (home / f"{REPLACED}{number}" for number in itertools.count(1))
     aside = next(folder for folder in folders if not folder.exists())
     if old:
         aside.mkdir(mode=0o700)
     write_atomically(home / RESTORE_MARKER, b"")
     for name in sorted(old):
+        (aside / name).parent.mkdir(mode=0o700, exist_ok=True)
         (home / name).rename(aside / name)
     for name in sorted(new):
         (staging / name).rename(home / name)
-    if old:
-        fsync_path(aside)
-    fsync_path(home)
+    for folder in (aside / RESIDENT_DATA, aside, home / RESIDENT_DATA, home):
+        if folder.exists():
+            fsync_path(folder)
     (home / RESTORE_MARKER).unlink()
     fsync_path(home)
     return aside if old else None
+
+
+def _check_one_disk(home: Path) -> None:
+    """Refuse to restore programs' folders onto another disk, where renaming cannot put them."""
+    folder = home / RESIDENT_DATA
+    if folder.stat().st_dev != home.stat().st_dev:
+        message = f"{folder} is on another disk than its home; move it aside, and restore again"
+        raise MeshError("copy-failed", message)

@@ -27,6 +27,7 @@ from meshd.base.names import some_names
 from meshd.host.adapters.atomic_file import draft_of, fsync_path
 from meshd.host.adapters.blob_store import RELEASED_SUFFIX, SMALL_DATABASE
 from meshd.host.adapters.clock import system_time_text
+from meshd.host.adapters.home_folder import RESIDENT_DATA
 from meshd.host.adapters.identity import load
 from meshd.host.adapters.lost_store import (
     BACKUP_APPLICATION,
@@ -52,9 +53,11 @@ from meshd.host.backup.manifest import (
     CheckedBackup,
     read_manifest,
 )
+from meshd.host.backup.program_folders import FolderCopies, summarise_folders
 from meshd.host.backup.row_damage import DISCARD_ADVICE, check_store
 from meshd.network.blobs.pins import KEPT_ROW
 from meshd.network.files.published import FILE_ROW
+from meshd.node.row_checks import CheckedRows
 from meshd.scheduler.jobs.states import RESULT_ROW
 from meshd.scheduler.standing.origin_rows import (
     COLLECTED_ROW,
@@ -72,12 +75,20 @@ _CID = re.compile(r"bafkrei[a-z2-7]{52}")
 """Pattern of a content id, as the name of a file or anywhere in stored data."""
 
 
-def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -> CheckedBackup:
+def back_up(
+    home: Path,
+    folder: Path,
+    on_progress: OnProgress,
+    *,
+    force: bool,
+    resident_folders: bool = False,
+) -> CheckedBackup:
     """Write a backup of `home` as `folder`, which appears only once it is complete and durable.
 
     Args:
         force: Whether an earlier backup of the same node in `folder` may be replaced. A backup
             with damaged blobs or rows never replaces one.
+        resident_folders: Whether to include the folders of resident programs.
 
     Raises:
         MeshError: "target-exists", "disk-full", "copy-failed", or an error about the home's store.
@@ -91,13 +102,16 @@ def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -
         if folder.is_relative_to(home.resolve()):
             raise InputError("usage", f"{folder} is inside the home; choose a folder outside it")
         replaces = _check_target(folder, node, force=force)
+        if replaces and not resident_folders and (folder / RESIDENT_DATA).exists():
+            message = f"{folder} has the folders of resident programs, which this backup would lack"
+            raise MeshError("target-exists", f"{message}; add --resident-folders, or use a new one")
         draft = draft_of(folder)
         try:
             draft.mkdir(mode=0o700, parents=True)
             if stat.S_IMODE(draft.stat().st_mode) & 0o077:
                 message = f"the disk of {folder} cannot keep the node's key private; choose another"
                 raise MeshError("key-permissions", message)
-            backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node)
+            backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node, resident_folders)
             if replaces and not backup.is_intact:
                 raise _not_replaced(home, folder, backup)
             _publish(draft, folder, replaces=replaces)
@@ -166,9 +180,9 @@ class _Snapshot:
         self._files: dict[str, BackupFile] = {}
         self._skipped: list[str] = []
         self._made_at = ""
-        self._damaged_rows: tuple[str, ...] = ()
+        self._rows: CheckedRows
 
-    def take(self, node: str) -> CheckedBackup:
+    def take(self, node: str, resident_folders: bool) -> CheckedBackup:
         """Copy everything, write the manifest, and sync the folder."""
         (self._copier.folder / BLOBS).mkdir(mode=0o700)
         try:
@@ -182,17 +196,21 @@ class _Snapshot:
         for path in sorted(self._home.iterdir()):
             if not matches(path.name, (*STATE_FILES, *REBUILT, *LEFT_ALONE)):
                 self._copy_other(path)
+        folders = FolderCopies(self._copier)
+        if resident_folders:
+            folders.copy_all(self._home)
         manifest = BackupManifest(
             node=node,
             homes=[str(self._home), str(self._home.resolve())],
             made_at=self._made_at,
-            files=self._files | self._blobs.files,
+            files=self._files | self._blobs.files | folders.files,
             damaged=sorted(self._blobs.damaged),
-            skipped=self._skipped,
+            skipped=self._skipped + folders.skipped,
         )
         self._copier.copy(io.BytesIO(manifest.encode()), BACKUP_MANIFEST)
         self._copier.sync()
-        return CheckedBackup(manifest, self._damaged_rows)
+        summary = summarise_folders(self._copier.folder, manifest, self._rows.usable)
+        return CheckedBackup(manifest, self._rows.set_aside, summary)
 
     def _copy_round(self) -> bool:
         """Copy the new blobs, then take the snapshot. Return False if too many came meanwhile."""
@@ -242,7 +260,7 @@ class _Snapshot:
             named = _cids_in(cell or b"" for row in copy.execute(query) for cell in row)
             required = {cid for row in copy.execute(query) for cid in _required_by(*row)}
             required.update(_required_by_standing_jobs(copy))
-        self._damaged_rows = check_store(path).set_aside
+        self._rows = check_store(path)
         with path.open("rb") as file:
             self._files[SNAPSHOT] = copier.measure(file)
         return named, required

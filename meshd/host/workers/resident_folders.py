@@ -18,6 +18,7 @@ import psutil
 import trio
 
 from meshd.base.resident_variables import MARK_VARIABLE
+from meshd.host.adapters.owner_files import owner_path
 from meshd.host.workers.child.run_folder import RunFolder
 from protocols.errors import MeshError
 
@@ -68,6 +69,7 @@ def delete_folder(folder: Path) -> None:
         RunFolder(folder).clear()  # This also deletes what the program has made read-only.
         shutil.rmtree(folder)
     _lock_path(folder).unlink(missing_ok=True)
+    owner_path(folder).unlink(missing_ok=True)
 
 
 def _lock_path(folder: Path) -> Path:
