@@ -37,6 +37,12 @@ TAKEN_ROW = RowKind("mail-taken/", decode_time, RowPolicy.REWRITTEN)
 STREAM_ROW = RowKind("mail-stream/", decode_count, RowPolicy.REWRITTEN)
 """The stored rows that hold the last released position of each stream."""
 
+NUMBER_ROW = RowKind("mail-number", decode_count, RowPolicy.FACT)
+"""The stored row with the highest mailbox number that was taken, which no letter may get again.
+
+A reader that confirms a letter twice, across a restart, would otherwise delete another letter.
+"""
+
 EPOCHS_ROW = RowKind("mail-epochs/", packed(dict[DiskEpoch, Count]), RowPolicy.REWRITTEN)
 """The stored rows that hold each stream's position in each of its recent epochs."""
 
@@ -159,7 +165,9 @@ class Mailbox:
                 source, _, stream = key[len(EPOCHS_ROW.prefix) :].partition("/")
                 self._epochs[NodeId(source), stream] = EPOCHS_ROW.decode(value)
                 self._last_read.setdefault((NodeId(source), stream), 0)
-        self._last_number = max(self._unread, default=0)
+            elif key == NUMBER_ROW.prefix:
+                self._last_number = NUMBER_ROW.decode(value)
+        self._last_number = max(self._last_number, max(self._unread, default=0))
 
     def receive(
         self, source: NodeId, letter: Letter, now: Instant, ahead_ns: Duration = 0
@@ -219,8 +227,10 @@ class Mailbox:
         # A sender whose clock was behind may postpone the expiry, by less than the lifetime.
         until = min(stored.letter.expires_at + LIFETIME_MAX_NS + CORRECTION_MAX_NS, NANOSECONDS_MAX)
         self._remember(key, until)
-        row = Persist(_taken_key(key), str(until).encode())
-        return [Persist(_mail_key(number), None), row, *self._forget_oldest()]
+        rows = [Persist(_mail_key(number), None), Persist(_taken_key(key), str(until).encode())]
+        if number == self._last_number:
+            rows.append(Persist(NUMBER_ROW.prefix, str(number).encode()))
+        return [*rows, *self._forget_oldest()]
 
     def wake(self, now: Instant) -> list[Effect]:
         """Release held-back letters whose predecessors have expired, and drop expired

@@ -82,8 +82,9 @@ class HostDriver(Driver):
             disk.sickness.after_commits(stored.set)
             while not stored.is_set():
                 with trio.move_on_after(STORE_TIMEOUT_S):
-                    return await stored.wait()
-                self._check_stored()
+                    await stored.wait()
+                if not stored.is_set():
+                    self._check_stored()
 
     def is_unstored(self, key: str) -> bool:
         return any(key == written for commit in self._host.disk.unsynced for written, _ in commit)

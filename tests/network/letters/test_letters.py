@@ -235,9 +235,21 @@ def test_a_letter_that_was_read_is_remembered_until_it_has_expired_everywhere() 
     (offer,) = a.post("x", lifetime_s=60)
     b.get(offer, A)
     b.do(b.machine.handle(LetterTaken(1), T0))
-    assert list(b.rows) == ["mail-taken/A/x"]
+    assert list(b.rows) == ["mail-taken/A/x", "mail-number"]
     assert b.get(offer, A, T0 + 60 * SECOND) == [] and b.unread == []
-    assert b.wake() == (T0 + (7 * 86_400 + 125) * SECOND, []) and b.rows == {}
+    assert b.wake() == (T0 + (7 * 86_400 + 125) * SECOND, [])
+    assert list(b.rows) == ["mail-number"]
+
+
+def test_a_confirmation_that_is_repeated_after_a_restart_takes_no_other_letter() -> None:
+    a = LetterNode(A)
+    b = LetterNode(B)
+    b.get(*a.post("x"), A)
+    b.do(b.machine.handle(LetterTaken(1), T0))
+    b.restart(T0)
+    b.get(*a.post("y"), A)
+    b.do(b.machine.handle(LetterTaken(1), T0))
+    assert b.unread == ["y"]
 
 
 def test_a_read_letter_is_not_read_again_when_its_sender_corrects_the_expiry() -> None:
