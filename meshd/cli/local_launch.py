@@ -22,7 +22,7 @@ from meshd.cli.detach import StartLog, await_start, fork_to_log
 from meshd.cli.output import FAILED, format_count
 from meshd.cli.up import import_daemon
 from meshd.client.connection import Client
-from meshd.host.adapters.disk_space import check_space
+from meshd.host.adapters.store_reserve import make_room_to_start
 from meshd.host.adapters.terminal import print_warning, working
 from meshd.host.config import JOIN_VARIABLE, PREFIX, Config, up_command
 from meshd.host.workers.accelerators import detect_accelerators
@@ -57,7 +57,7 @@ def launch(flags: Mapping[Path, Mapping[str, Any]]) -> None:
     starting: dict[Path, tuple[int, StartLog]] = {}
     try:
         for home in flags:
-            check_space(home)  # A daemon cannot log that its disk is full.
+            make_room_to_start(home)  # A daemon cannot log that its disk is full.
             child, log = fork_to_log(home, show=lambda line: None)
             if child == 0:
                 _run_up(home, flags[home])

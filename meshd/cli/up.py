@@ -274,12 +274,14 @@ def _start(
     detach: bool,
     json: bool,
 ) -> None:
+    from meshd.host.adapters.store_reserve import make_room_to_start  # imports sqlite3
+
     folder = home_folder(home)
     config = load_config(folder, flags)
     if config.access and config.satellite:
         print_warning("--access adds nothing on a satellite: give it to the ground node")
     _check_new_addresses(flags["listen"] or (), folder)
-    check_space(folder)  # Check before forking: a detached daemon cannot log to a full disk.
+    make_room_to_start(folder)  # Do this before forking: a daemon cannot log to a full disk.
     if new_store:
         from meshd.cli.backup import warn_of_lost_revocations
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import msgspec
 
 from meshd.core.effects import RunShard
+from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
 from protocols.jobspec import JobSpec, ResidentSpec
 from protocols.types import Duration, NodeId
 
@@ -25,6 +26,10 @@ class RunResident:
     settings: ResidentSpec
     shard: RunShard
     """The command with its files, options and limits, in the form that workers take."""
+    account: FolderAccount = NEW_ACCOUNT
+    """The account of the program's folder as of its previous run."""
+    is_trial: bool = False
+    """Whether this is an update that may still be rolled back."""
 
     @property
     def run(self) -> str:
@@ -44,7 +49,7 @@ class EndResident:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResidentFolder:
-    """A request to delete the folder of a program whose process has ended, if it has a folder."""
+    """A request to delete the folder of a program that has no running process, if it has one."""
 
     program: str
 
@@ -54,6 +59,8 @@ class ResidentStarted:
     """A report that a program's files are prepared, and that its process runs."""
 
     run: str
+    account: FolderAccount = NEW_ACCOUNT
+    """The result of `FolderAccount.at_start` for this run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +85,8 @@ class ResidentEnded:
     run: str
     message: str = ""
     """The reason in one line, such as an exception, or "" if the program has just returned."""
+    code: str = ""
+    """The error code for which the driver has ended it, such as "disk-full", or ""."""
 
 
 @dataclass(frozen=True, slots=True)

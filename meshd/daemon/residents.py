@@ -93,10 +93,10 @@ class ResidentRunner:
                     helpers.start_soon(self._measure, order.run)
                     message = await self.processes[order.run].run(theirs.fileno())
                     helpers.cancel_scope.cancel()
-        del self.processes[order.run]
+        code = self.processes.pop(order.run).code
         if self._loads.pop(order.run, 0.0):
             self._post_load()
-        self._host.post(ResidentEnded(order.run, message))
+        self._host.post(ResidentEnded(order.run, message, code))
 
     async def _serve(self, order: RunResident, channel: socket.socket) -> None:
         self._guard.act_for_program(ProgramIdentity.of(order))

@@ -21,6 +21,7 @@ from protocols.record import Body, Presence, Record, Signer, Statement, sign
 from protocols.types import HOUR, SECOND, Cid, Duration, Instant, LinkId, NodeId
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.medium import Link
+from sim.engine.program_space import ProgramSpace
 from sim.engine.sick_disk import SickDisk
 
 MILLION = 1_000_000
@@ -128,6 +129,7 @@ class Disk:
     """Whether the next commit will fail with an I/O error, which stops the daemon."""
     sickness: SickDisk | None = None
     """The faults that hold up writes, or None if the disk is fast and has never had one."""
+    programs: ProgramSpace = field(default_factory=ProgramSpace)
     backup: dict[str, bytes] = field(default_factory=dict)
 
     @property

@@ -1,4 +1,4 @@
-"""Modelled resident programs, which run for ever, crash or hang without executing any code."""
+"""Modelled resident programs, which run for ever, crash, hang or fill their folders."""
 
 from __future__ import annotations
 
@@ -13,13 +13,16 @@ from meshd.core import (
     ResidentStarted,
     RunResident,
 )
+from meshd.core.disk_monitor import FREE_BYTES_MIN
+from meshd.core.folder_quota import FolderQuota, FolderUse, scratch_limit
+from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
 
 ResidentEffect: TypeAlias = RunResident | EndResident | DeleteResidentFolder
-ResidentBehaviour: TypeAlias = Literal["good", "crash", "hang"]
+ResidentBehaviour: TypeAlias = Literal["good", "crash", "hang", "fill"]
 
 MODELLED_COMMAND = "meshsim-modelled-resident"
 """The first word of the command of a modelled resident program."""
@@ -59,13 +62,63 @@ class ModelledResidents:
                 _Process(self._simulator, host, effect, processes).start()
             case EndResident(run=run) if run in processes:
                 processes[run].terminate()
+            case DeleteResidentFolder(program=program):
+                _set_use(self._simulator, host, program, None)
+                return False  # A user's function has real files too.
             case _:
                 return False
         return True
 
+    def on_wiped(self, host: Host) -> None:
+        """Forget the folders of a host whose disk has been erased."""
+        for program in list(host.disk.programs.folders):
+            _set_use(self._simulator, host, program, None)
+
     def on_killed(self, host: Host) -> None:
         """End the processes of a host whose node has crashed."""
         self._processes.pop(host.name, {}).clear()
+
+
+class FolderWatch:
+    """Applies a daemon's `FolderQuota` to one run of a simulated program, modelled or not."""
+
+    def __init__(self, simulator: Simulator, host: Host, order: RunResident) -> None:
+        self._simulator = simulator
+        self._host = host
+        self._program = order.program
+        free_bytes = host.disk.programs.free_bytes
+        self.account = order.account.at_start(self.use, free_bytes, is_trial=order.is_trial)
+        self._quota = FolderQuota(order.shard, self.account)
+
+    @property
+    def use(self) -> FolderUse:
+        return self._host.disk.programs.folders.get(self._program, FolderUse())
+
+    def check(self, use: FolderUse) -> tuple[str, str] | None:
+        """Record what the folder holds. Return a message and a code if the program must end."""
+        _set_use(self._simulator, self._host, self._program, use)
+        try:
+            self._quota.check(use, self._host.disk.programs.free_bytes)
+        except MeshError as error:
+            return f"{error.message} [{error.code}]", error.code
+        return None
+
+
+def _set_use(simulator: Simulator, host: Host, program: str, use: FolderUse | None) -> None:
+    """Change or delete a folder. A disk that this fills refuses blobs, but still commits rows."""
+    space = host.disk.programs
+    was_full = space.free_bytes < FREE_BYTES_MIN
+    if use is None:
+        space.folders.pop(program, None)
+    else:
+        space.folders[program] = use
+    is_full = space.free_bytes < FREE_BYTES_MIN
+    if is_full != was_full:
+        host.waived.add("disk")
+        host.blobs.full = is_full
+        disk = simulator.sick_disk(host)
+        disk.is_on_reserve = is_full
+        disk.keep_probing()
 
 
 class _Process:
@@ -79,6 +132,7 @@ class _Process:
         self._order = order
         self._table = table
         self._hangs_at: Instant | None = None
+        self._folder = FolderWatch(simulator, host, order)
 
     def start(self) -> None:
         order = self._order
@@ -86,12 +140,17 @@ class _Process:
         if faulty := [cid for cid in order.shard.cids if not self._host.blobs.verify(cid)]:
             self._exit(f"blob {faulty[0]} is missing or damaged")
             return
-        self._simulator.post(self._host, ResidentStarted(order.run))
+        if failure := self._folder.check(self._folder.use):
+            self._exit(*failure)
+            return
+        self._simulator.post(self._host, ResidentStarted(order.run, self._folder.account))
         match order.shard.command:
             case (_, "crash", after_ns):
                 self._simulator.call_after(int(after_ns), self._exit, "exit status 1")
             case (_, "hang", after_ns):
                 self._hangs_at = self._simulator.now + int(after_ns)
+            case (_, "fill", after_ns):
+                self._simulator.call_after(int(after_ns), self._fill)
         if order.settings.watchdog_s:
             self._send_heartbeat()
 
@@ -114,7 +173,15 @@ class _Process:
             interval_ns = round(self._order.settings.watchdog_s * SECOND / HEARTBEATS_PER_WATCHDOG)
             self._simulator.call_after(max(interval_ns, MILLISECOND), self._send_heartbeat)
 
-    def _exit(self, message: str) -> None:
+    def _fill(self) -> None:
+        """Write a file as large as the folder's limit and a half, or as the disk has room for."""
+        if self._is_alive:
+            wanted = scratch_limit(self._order.shard).size * 3 // 2
+            written = FolderUse(1, min(wanted, self._host.disk.programs.free_bytes))
+            if failure := self._folder.check(self._folder.use.plus(written)):
+                self._exit(*failure)
+
+    def _exit(self, message: str, code: str = "") -> None:
         if self._is_alive:
             del self._table[self._order.run]
-            self._simulator.post(self._host, ResidentEnded(self._order.run, message))
+            self._simulator.post(self._host, ResidentEnded(self._order.run, message, code))

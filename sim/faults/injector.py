@@ -230,6 +230,7 @@ class FaultInjector:
         host.waived.add("disk")
         if action.how in ("blobs", "full"):
             host.blobs.full = True
+            host.disk.programs.is_taken = True
         if action.how != "blobs":
             self._simulator.sick_disk(host).add(action.how)
 
@@ -320,7 +321,9 @@ def _fail_next_commit(host: Host) -> None:
 
 def _clear_disk(host: Host) -> None:
     host.blobs.full = False
+    host.disk.programs.clear()
     if host.disk.sickness:
+        host.disk.sickness.is_on_reserve = False
         host.disk.sickness.remove("full", "locked", "hangs")
 
 

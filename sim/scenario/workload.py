@@ -343,6 +343,7 @@ def modelled_resident(
         "command",
         (ShardSpec(command=command),),
         files=(File("program", cid_of_compacted(program)),),
+        limits=Limits(scratch_mb=action.folder_mb),
         resident=ResidentSpec(
             healthy_after_s=parse_duration(action.healthy_after) / SECOND,
             watchdog_s=parse_duration(action.watchdog) / SECOND,

@@ -183,6 +183,7 @@ async def test_a_full_folder_ends_a_program_which_may_then_clean_up(group) -> No
         fill = 'head -c 1500000 /dev/urandom >"$MESHD_FOLDER/big"; sleep 600'
         programs.start(fill, scratch_bytes_max=1 << 20)
         assert "its limit is 1 MB" in await programs.ended()
+        assert programs.events[-1].code == "scratch-limit"
         clean = 'yes | head -c 1500000; rm "$MESHD_FOLDER/big"; echo done'
         programs.start(clean, scratch_bytes_max=1 << 20)
         assert await programs.ended() == ""

@@ -15,7 +15,7 @@ ROWS_RESERVE_BYTES = 1 << 20
 """Free space that new letters and jobs must leave, so that accepted ones can still complete."""
 
 BLOBS_RESERVE_BYTES = 6 << 20
-"""Free space that blobs must leave, because the store's write-ahead log grows to 4 MB."""
+"""Free space that blobs must leave, for the store's rows, and for a log that has no reserve."""
 
 BLOBS_SHARE_BYTES_MIN = 2 << 30
 """Lower bound on the default capacity of the blob store."""

@@ -24,6 +24,7 @@ import trio
 from meshd.core.ports import SET_ASIDE_ROW, StoreBlocked
 from meshd.host.adapters.disk_space import disk_full
 from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE_APPLICATION
+from meshd.host.adapters.store_reserve import RENEWAL_COMMITS, StoreReserve
 from meshd.host.adapters.threads import run_in_thread
 from protocols.errors import MeshError
 
@@ -49,10 +50,15 @@ _PASSING_ERRORS = (
 
 
 class Store:
-    """A `StorePort` backed by one SQLite file. It must be used from a single trio event loop."""
+    """A `StorePort` backed by one SQLite file. It must be used from a single trio event loop.
 
-    def __init__(self, path: Path) -> None:
+    Args:
+        keeps_reserve: Whether to preallocate disk space, so that commits succeed on a full disk.
+    """
+
+    def __init__(self, path: Path, *, keeps_reserve: bool = False) -> None:
         self.path = path
+        self._reserve = StoreReserve(path) if keeps_reserve else None
         self.transactions = 0
         """Number of transactions committed so far, each of which may combine several commits."""
         self.failure: str | None = None
@@ -83,6 +89,8 @@ class Store:
             raise MeshError(
                 "store-failed", f"cannot open {self.path}: {_advised(error)}"
             ) from error
+        if self._reserve is not None:
+            self._reserve.on_opened()
 
     def load(self) -> tuple[tuple[str, bytes], ...]:
         """Return all rows as (key, value) pairs, sorted by key.
@@ -157,6 +165,8 @@ class Store:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+            if self._reserve is not None:
+                self._reserve.on_closed()
 
     def _write(self, batch: _Batch) -> None:
         if self.failure is not None:
@@ -166,8 +176,13 @@ class Store:
         try:
             connection.execute("BEGIN IMMEDIATE")
             _change(connection, dict(batch.rows))
+            is_due = self.transactions % RENEWAL_COMMITS == 0
+            has_grown = is_due and self._reserve is not None and self._reserve.renew(connection)
             connection.execute("COMMIT")
             self.transactions += 1
+            if has_grown:
+                with suppress(sqlite3.Error):  # The rows are in the log, whatever happens here.
+                    connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
         except (sqlite3.Error, OSError, MemoryError) as error:
             batch.blocked = self._temporary_failure(error)
             if batch.blocked is not None:

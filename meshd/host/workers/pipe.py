@@ -18,6 +18,7 @@ from typing import BinaryIO, NamedTuple
 import msgspec
 
 from meshd.core import RunShard, ShardFinished
+from meshd.core.folder_quota import FolderAccount
 from meshd.host.workers.sandbox.confinement import Confinement
 from protocols.errors import MeshError
 from protocols.types import MILLISECOND, Cid
@@ -72,6 +73,8 @@ class ResidentFiles(NamedTuple):
     """The socket through which the program reaches its daemon."""
     lock: int
     """The locked file that keeps a second copy from starting while any process has it open."""
+    account: FolderAccount
+    """The account with which the folder's quota is checked."""
 
 
 class Assignment(NamedTuple):

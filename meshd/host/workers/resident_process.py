@@ -15,7 +15,10 @@ import trio
 import meshd
 from meshd.base.python_version import python_version
 from meshd.core import Event, ResidentLogged, ResidentStarted, RunResident, RunShard
+from meshd.core.folder_quota import FolderAccount
 from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.disk_space import free_bytes
+from meshd.host.workers.child.watch import folder_use
 from meshd.host.workers.pipe import LISTENING, STARTED, Assignment, ResidentFiles
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.prepared_commands import prepared_command
@@ -55,6 +58,8 @@ class ResidentProcess:
         self._worker: WorkerProcess | None = None
         """The worker, once it has been sent the command."""
         self._cpu_s = 0.0
+        self.code = ""
+        """The error code with which the worker has ended the program, or "" if it has not."""
 
     def stop(self) -> None:
         """Have the program sent its stop signal, and killed after `STOP_GRACE_S`."""
@@ -96,9 +101,11 @@ class ResidentProcess:
                 with self._until_stop:
                     lock = await held.enter_async_context(sole_use(self._folder))
                     mark = mark_of(self._folder)
-                    files = ResidentFiles(bytes(self._folder), mark, log.writer, channel, lock)
+                    account = await trio.to_thread.run_sync(self._open_account)
+                    folder = bytes(self._folder)
+                    files = ResidentFiles(folder, mark, log.writer, channel, lock, account)
                     self._worker = await self._start(held, files, log)
-                    message = await self._await_end(self._worker, log)
+                    message = await self._await_end(self._worker, log, account)
                 if self._until_stop.cancelled_caught and self._worker is not None:
                     with trio.move_on_after(STOP_GRACE_S):
                         await self._worker.stop_command()
@@ -107,6 +114,11 @@ class ResidentProcess:
         except (OSError, psutil.Error) as error:
             return cannot_run(error)
         return message
+
+    def _open_account(self) -> FolderAccount:
+        order = self._order
+        use = folder_use(self._folder)
+        return order.account.at_start(use, free_bytes(self._folder), is_trial=order.is_trial)
 
     async def _start(
         self, held: AsyncExitStack, files: ResidentFiles, log: LogBatcher
@@ -138,13 +150,18 @@ class ResidentProcess:
         await worker.send(task, command.exposed, command.image)
         return worker
 
-    async def _await_end(self, worker: WorkerProcess, log: LogBatcher) -> str:
+    async def _await_end(
+        self, worker: WorkerProcess, log: LogBatcher, account: FolderAccount
+    ) -> str:
         while (reply := await worker.receive()).code in (STARTED, LISTENING):
             if reply.code == STARTED:
-                self._host.post(ResidentStarted(self._order.run))
+                self._host.post(ResidentStarted(self._order.run, account))
         if reply.code == "command-failed":
             return ": ".join(filter(None, (reply.message, log.last_line())))
-        return "" if reply.code == "ok" else f"{reply.message} [{reply.code}]"
+        if reply.code == "ok":
+            return ""
+        self.code = reply.code
+        return f"{reply.message} [{reply.code}]"
 
     def _post_log(self, text: str) -> None:
         self._host.post(ResidentLogged(self._order.run, text))

@@ -7,6 +7,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.core import RunResident, RunShard
+from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
 from meshd.core.rows import RowKind, RowPolicy, packed
 from protocols.bounds import WORK_NS_MAX
 from protocols.certificate import Certificate
@@ -32,8 +33,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         """The blobs that this node needs in order to run the version."""
         return [*(file.cid for file in self.spec.files), *self.options.cids]
 
-    def run_order(self, program: str, name: str, run: str) -> RunResident:
-        """Return the effect that starts a process of this version."""
+    def run_order(self, row: CopyRow, run: str) -> RunResident:
+        """Return the effect that starts a process of this version, for the program in `row`."""
         limits = self.spec.limits
         shard = RunShard(
             run=run,
@@ -49,8 +50,10 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             given_options=self.options,
             scratch_bytes_max=limits.scratch_mb << 20 if limits.scratch_mb else UNSET,
         )
-        settings = replace(self.settings, ports=self.settings.ports or (name,))
-        return RunResident(program, name, self.number, settings, shard)
+        settings = replace(self.settings, ports=self.settings.ports or (row.name,))
+        return RunResident(
+            row.program, row.name, self.number, settings, shard, row.account, row.is_trial
+        )
 
 
 class CopyRow(msgspec.Struct, array_like=True):
@@ -89,6 +92,10 @@ class CopyRow(msgspec.Struct, array_like=True):
     log: str = ""
     certificate: Certificate | None = None
     """The origin's last known certificate, which may be revoked after the origin is forgotten."""
+    account: FolderAccount = NEW_ACCOUNT
+    """What earlier runs have left in the program's folder."""
+    is_out_of_space: bool = False
+    """Whether `current` has been ended for the space that it takes."""
 
     @property
     def key(self) -> str:
@@ -99,6 +106,11 @@ class CopyRow(msgspec.Struct, array_like=True):
         """Whether the program is meant to run."""
         is_ended = self.is_stopped_locally or self.is_discarded
         return self.goal == "run" and self.wanted is not None and not is_ended
+
+    @property
+    def is_trial(self) -> bool:
+        """Whether `current` is an update that may still be rolled back."""
+        return self.proven is not None and self.current != self.proven
 
     @property
     def target(self) -> Version | None:

@@ -206,11 +206,12 @@ class ResidentMember:
         match event:
             case ResidentStarted(run=process.run):
                 copy.supervisor.on_started(process, now)
+                copy.row.account = event.account
                 copy.log_reports = 0
             case ResidentHeartbeat(run=process.run):
                 copy.supervisor.on_heartbeat(process, now)
             case ResidentEnded(run=process.run):
-                copy.supervisor.on_ended(event.message, now)
+                copy.supervisor.on_ended(event.message, now, event.code)
                 copy.saved = None  # Its last output is stored, even if nothing else has changed.
             case ResidentLogged(run=process.run):
                 copy.supervisor.log(event.text)

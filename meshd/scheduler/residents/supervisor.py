@@ -6,9 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import blake2b
 
+from msgspec.structs import replace
+
 from meshd.base.pauses import PauseAwareTimer
 from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
+from meshd.core.folder_quota import SPACE_CODES
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
 from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, ResidentOrder
 from protocols.types import MINUTE, SECOND, Duration, Instant
@@ -41,6 +44,8 @@ class Process:
     started_at: Instant | None = None
     """The time at which it began to run, or None while its files are being prepared."""
     is_ending: bool = False
+    is_folder_deleted: bool = False
+    """Whether a removal has deleted the folder while the start was still waiting."""
     proof: PauseAwareTimer | None = None
     """The time for which it must run to prove its version or clear its failures, if it must."""
     watchdog: PauseAwareTimer | None = None
@@ -83,6 +88,8 @@ class Supervisor:
             return "ordered"
         if self.process is None or self.process.is_ending:
             return "backoff"
+        if self.process.started_at is None and (row.failures or row.current == row.proven):
+            return "backoff"  # Its start may wait for the disk, for any length of time.
         if row.is_rejected:
             return "rolled-back"
         return "running" if row.current == row.proven else "proving"
@@ -159,10 +166,13 @@ class Supervisor:
         for timer in self.process.timers if self.process else ():
             timer.on_clock_step(by_ns)
 
-    def on_ended(self, message: str, now: Instant) -> None:
+    def on_ended(self, message: str, now: Instant, code: str = "") -> None:
         """Record the end of the process. Any end that was not asked for is a failure."""
         if self.process and not self.process.is_ending:
             self._fail(message or "it returned, but a resident program must keep running", now)
+            self.row.is_out_of_space |= code in SPACE_CODES
+            if code == "disk-full":
+                self.row.account = replace(self.row.account, has_filled_disk=True)
         self.process = None
 
     def log(self, text: str) -> None:
@@ -202,6 +212,9 @@ class Supervisor:
         return effects
 
     def _watch(self, process: Process, now: Instant) -> None:
+        if self.row.is_discarded and process.started_at is None and not process.is_folder_deleted:
+            process.is_folder_deleted = True  # Its start may wait for the space in that folder.
+            self._effects.append(DeleteResidentFolder(self.row.program))
         if process.is_ending:
             return
         if self._is_leaving or not self.row.is_active or self._has_successor():
@@ -226,6 +239,7 @@ class Supervisor:
             process.proof = None
             self.row.proven = process.version
             self.row.failures = 0
+            self.row.account = self.row.account.after_proof()
 
     def _end(self, process: Process) -> None:
         process.is_ending = True
@@ -238,9 +252,10 @@ class Supervisor:
 
     def _should_roll_back(self) -> bool:
         row = self.row
-        if row.proven is None or row.current == row.proven:
+        if row.proven is None or not row.is_trial:
             return False
-        return row.failures >= FAILURES_MAX and self._can_run(row.proven)
+        # Another try would find the space taken, so it might write nothing and be proven.
+        return (row.failures >= FAILURES_MAX or row.is_out_of_space) and self._can_run(row.proven)
 
     def _choose_version(self) -> None:
         row = self.row
@@ -248,7 +263,8 @@ class Supervisor:
             self._switch_to(row.target)
         elif row.current and self._should_roll_back():
             number = row.current.number
-            self.log(f"[version {number} was rolled back after {row.failures} failures]\n")
+            why = "for lack of space" if row.is_out_of_space else f"after {row.failures} failures"
+            self.log(f"[version {number} was rolled back {why}]\n")
             note = Note("resident-rolled-back", {"program": row.name, "version": number})
             self._effects.append(note)
             row.is_rejected = row.current == row.wanted
@@ -259,6 +275,8 @@ class Supervisor:
         self.row.current = version
         self.row.failures = 0
         self.row.ran_ns = 0
+        self.row.is_out_of_space = False
+        self.row.account = replace(self.row.account, has_filled_disk=False)
         self._restart_at = None
 
     def _start_if_due(self, now: Instant) -> None:
@@ -270,7 +288,7 @@ class Supervisor:
             row.starts += 1
             row.is_running = True
             self.process = Process(f"resident.{row.program}/0/{row.starts}", row.current)
-            self._effects.append(row.current.run_order(row.program, row.name, self.process.run))
+            self._effects.append(row.current.run_order(row, self.process.run))
 
 
 def _encodable(text: str) -> str:

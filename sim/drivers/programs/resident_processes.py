@@ -9,11 +9,14 @@ from collections import Counter
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from stat import S_ISREG
 from typing import Any, NoReturn
 
 from meshd.apps.executor.inheritance import Inheritance
 from meshd.base.resident_variables import FOLDER_VARIABLE
 from meshd.base.shard_node import NODE_VARIABLE
+from meshd.base.units import BLOCK_BYTES
+from meshd.base.waits import Backoff
 from meshd.client import function_job
 from meshd.core import (
     DeleteResidentFolder,
@@ -23,13 +26,14 @@ from meshd.core import (
     ResidentStarted,
     RunResident,
 )
+from meshd.core.folder_quota import FolderUse
 from meshd.daemon.access.programs import ProgramIdentity
 from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.child.shard_blobs import ShardBlobs
 from meshd.host.workers.sandbox.opened import DaemonFiles
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
-from protocols.types import SECOND
+from protocols.types import MINUTE, SECOND
 from sim.drivers.programs.application_world import WorldApplications, discarding_writes
 from sim.drivers.programs.client_bridge import SimulatedMachine
 from sim.drivers.programs.interrupts import CANCELLATIONS_MAX
@@ -41,9 +45,12 @@ from sim.drivers.programs.resident_run import ResidentOutput, ResidentRun, resid
 from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.programs.wait_hooks import WAIT_HOOKS
 from sim.engine.host import Host
-from sim.engine.modelled_residents import ResidentEffect
+from sim.engine.modelled_residents import FolderWatch, ResidentEffect
 from sim.engine.random_streams import random_stream
 from sim.scenario.errors import Unsupported
+
+MEASURE_BACKOFF = Backoff(SECOND, MINUTE)
+"""Simulated time between two measurements of a function's folder, which grows as it runs."""
 
 
 class ResidentProcesses:
@@ -84,6 +91,9 @@ class _Process:
         self._incarnation = host.incarnation
         self._order = order
         self._has_ended = False
+        self._watch = FolderWatch(shared.world, host, order)
+        self._failure: tuple[str, str] | None = None
+        """The message and the code with which the folder's quota has ended the program."""
         self._files = RunFolder(shared.folder / f"{host.index}.run-{number}")
         self._folder = shared.program_data_of(host) / order.program
         program = NodeProgram(
@@ -113,19 +123,24 @@ class _Process:
             self._run.error = f"its files cannot be prepared: {error}"
             self._on_ended()
             return
+        if self._is_over_quota():
+            self._on_ended()
+            return
         variables = self._order.shard.options.env | {
             NODE_VARIABLE: self._host.name,
             FOLDER_VARIABLE: str(self._folder),
         }
         self._run.process = process = FreshProcess(self._files.work, variables, ResidentOutput)
         self.cleanup.callback(process.close)
-        self._post(ResidentStarted(self._order.run))
+        self._post(ResidentStarted(self._order.run, self._watch.account))
         self._shared.spawned.start(self._run, self._on_ended)
+        self._shared.world.call_after(MEASURE_BACKOFF.delay_ns(0), self._measure, 1)
 
     def stop(self) -> None:
         self._shared.loop.wake()
         self._run.stop_requested.set()
-        self._shared.world.call_after(STOP_GRACE_S * SECOND, self._kill)
+        reason = f"killed {STOP_GRACE_S} s after it was asked to stop"
+        self._shared.world.call_after(STOP_GRACE_S * SECOND, self._kill, reason)
 
     def _prepare_files(self) -> None:
         self.cleanup.callback(shutil.rmtree, self._files.folder, ignore_errors=True)
@@ -137,11 +152,28 @@ class _Process:
         with discarding_writes(self._folder):  # The garbage of an earlier run may hold file locks.
             self._files.prepare(shard, ShardBlobs({}, shard.options.parts, DaemonFiles(), contents))
 
-    def _kill(self) -> None:
+    @property
+    def _is_current(self) -> bool:
+        """Whether the node that has started the process still runs, in an open simulation."""
+        return self._host.incarnation == self._incarnation and not self._shared.spawned.is_cancelled
+
+    def _is_over_quota(self) -> bool:
+        self._failure = self._failure or self._watch.check(_use_of(self._folder))
+        return self._failure is not None
+
+    def _measure(self, count: int) -> None:
+        if self._has_ended or not self._is_current:
+            return
+        if self._is_over_quota():
+            self._kill("its files take too much space")
+        else:
+            self._shared.world.call_after(MEASURE_BACKOFF.delay_ns(count), self._measure, count + 1)
+
+    def _kill(self, reason: str) -> None:
         if self._has_ended:
             return
         self._shared.loop.wake()
-        self._run.error = f"killed {STOP_GRACE_S} s after it was asked to stop"
+        self._run.error = reason
         with discarding_writes(self._folder):
             for _ in range(CANCELLATIONS_MAX):  # Its cleanup may raise new shields.
                 if not self._has_ended:
@@ -155,11 +187,21 @@ class _Process:
         self._has_ended = True
         self.cleanup.close()
         error = normalised(self._run.error, str(self._shared.folder))
-        self._post(ResidentEnded(self._order.run, error))
+        if self._is_current:
+            self._is_over_quota()  # A limit takes precedence over the failure that it has caused.
+        message, code = self._failure or (error, "")
+        self._post(ResidentEnded(self._order.run, message, code))
 
     def _post(self, event: ResidentStarted | ResidentLogged | ResidentEnded) -> None:
-        if self._host.incarnation == self._incarnation and not self._shared.spawned.is_cancelled:
+        if self._is_current:
             self._shared.world.post(self._host, event)
+
+
+def _use_of(folder: Path) -> FolderUse:
+    """Measure a folder by the lengths of its files, which no file system can make differ."""
+    statuses = [path.lstat() for path in folder.rglob("*")]
+    blocks = sum(-(-each.st_size // BLOCK_BYTES) for each in statuses if S_ISREG(each.st_mode))
+    return FolderUse(len(statuses), blocks * BLOCK_BYTES)
 
 
 def _refuse_outside_run(_: object) -> NoReturn:

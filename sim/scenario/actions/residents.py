@@ -7,6 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.jobspec import SCRATCH_MB
 from sim.scenario.actions.base import BlobSize, NodeSelector, TimedAction
 
 
@@ -24,16 +25,18 @@ class ResidentVersionAction(_ResidentAction, frozen=True, kw_only=True):
 
     canary: NodeSelector = ()
     """The nodes that must prove the version first. By default, an update chooses one."""
-    behaviour: Literal["good", "crash", "hang"] = "good"
-    """Whether the program keeps running, exits, or stops sending heartbeats."""
+    behaviour: Literal["good", "crash", "hang", "fill"] = "good"
+    """Whether the program keeps running, exits, stops sending heartbeats, or fills its folder."""
     fails_after: Annotated[str, Meta(min_length=1)] = "1s"
-    """Time after each start at which a program crashes or hangs, unless it is good."""
+    """Time after each start at which a program crashes, hangs or writes, unless it is good."""
     healthy_after: Annotated[str, Meta(min_length=1)] = "2h"
     """Time for which the version must run without a failure in order to be proven on a node."""
     watchdog: Annotated[str, Meta(min_length=1)] = "0s"
     """Time without a heartbeat after which the program has failed; `0s` for no watchdog."""
     program_bytes: BlobSize = 1_000
     """Size of the program's file, which differs in each version."""
+    folder_mb: Annotated[int, Meta(ge=1, le=16_777_216)] = SCRATCH_MB
+    """Limit of the program's folder in mebibytes. A disk has 1,024 free, so more can fill it."""
 
 
 class StartResidentAction(ResidentVersionAction, frozen=True, kw_only=True, tag="start-resident"):

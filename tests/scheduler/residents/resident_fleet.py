@@ -13,7 +13,7 @@ from meshd.core.answers import RequestRefusal
 from meshd.core.residents import ResidentNodeView, StartResident
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.residents.copy_rows import CopyRow
-from protocols.jobspec import File, JobSpec, ResidentSpec, ShardSpec
+from protocols.jobspec import File, JobSpec, Limits, ResidentSpec, ShardSpec
 from protocols.types import SECOND
 from sim.engine.modelled_residents import ResidentBehaviour, resident_command
 from sim.world import World, WorldOptions
@@ -67,11 +67,14 @@ class Fleet:
         updates: bool = False,
         text: str = "first",
         watchdog_s: float = 0,
+        folder_mb: int = 4_096,
     ) -> None:
         files = (File("fire.py", self.world.store(at, text.encode())),)
         settings = ResidentSpec(healthy_after_s=10, watchdog_s=watchdog_s)
         shard = ShardSpec(command=resident_command(behaviour))
-        spec = msgpack.encode(JobSpec(name, "command", (shard,), files=files, resident=settings))
+        limits = Limits(scratch_mb=folder_mb)
+        job = JobSpec(name, "command", (shard,), files=files, limits=limits, resident=settings)
+        spec = msgpack.encode(job)
         nodes = tuple(self.world.host(each).id for each in on)
         canaries = tuple(self.world.host(each).id for each in canary)
         self.ask(StartResident(name, spec, nodes, tuple(on), updates, canaries), at)

@@ -311,3 +311,24 @@ def test_a_program_returns_with_its_real_daemon():
         assert next(letters).body == b"x"
         mesh.kill("b", lasting=1)
         assert next(letters).body.startswith(b"xx")
+
+
+@pytest.mark.parametrize(
+    ("megabytes", "reason"), [(11, "its folder holds 11.0 MB"), (1_024, "filled the node's disk")]
+)
+def test_an_update_that_takes_too_much_space_is_rolled_back(mesh, megabytes, reason):
+    source = """
+        async def watch(client):
+            await asyncio.sleep(3)
+            with open(client.folder / "spool", "ab") as file:
+                file.truncate(max(file.tell(), int(os.environ.get("MB", 0)) << 20))
+            await asyncio.Event().wait()
+    """
+    client = start(mesh, source, healthy_after_s=1, folder_mb=10)
+    client.update_resident(
+        "fire", "fire:watch", files=["fire.py"], env={"MB": str(megabytes)}, folder_mb=10
+    )
+    mesh.run_for(60)
+    (node,) = client.resident("fire")["nodes"]
+    assert (node["state"], node["restarts"]) == ("rolled-back", 1)
+    assert reason in node["error"]

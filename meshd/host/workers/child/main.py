@@ -292,8 +292,13 @@ class Worker:
         shard = command.with_node_name(assignment.shard, assignment.node_name)
         folder = self._run_folder
         folder.prepare(shard, blobs)
-        files = ResidentFileWatch(shard, folder, output, Path(os.fsdecode(resident.folder)))
-        command.run(shard, folder, output, files, assignment.confinement, self._control, resident)
+        lasting = Path(os.fsdecode(resident.folder))
+        files = ResidentFileWatch(shard, folder, output, lasting, resident.account)
+        confinement = assignment.confinement
+        try:
+            command.run(shard, folder, output, files, confinement, self._control, resident)
+        finally:
+            files.finish()  # a limit takes precedence over the failure that it caused
         return ShardFinished(shard.run, "ok")
 
     def _load_module(

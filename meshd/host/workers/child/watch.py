@@ -17,6 +17,8 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 
 from meshd.core import RunShard
+from meshd.core.folder_quota import FolderAccount, FolderQuota, FolderUse, scratch_limit
+from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.process_tree import (
     listening_port,
@@ -28,16 +30,9 @@ from meshd.host.workers.child.process_tree import (
 from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.sandbox.image_root import changes_folder
 from protocols.errors import MeshError
-from protocols.jobspec import SCRATCH_MB
 
 SAMPLE_S = 0.05
 """Interval between two samples of a running program's memory and output."""
-
-SCRATCH_BYTES_PER_FILE = 16_384
-"""Amount of scratch space for which a program may create one file or folder, as in ext4."""
-
-_FILES_MIN = 1_000
-"""Number of files and folders that a program may create however small its scratch space is."""
 
 _FILES_SAMPLE_S = 0.2
 """Minimum interval between two measurements of a running program's files."""
@@ -64,9 +59,10 @@ class FileWatch:
         self._shard = shard
         self._folder = folder
         self._stdout = stdout
-        default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
-        self._bytes_max = shard.scratch_bytes_max or default
-        self._files_max = max(_FILES_MIN, self._bytes_max // SCRATCH_BYTES_PER_FILE)
+        limit = scratch_limit(shard)
+        self._bytes_max = limit.size
+        self._files_max = limit.files
+        self._scratch_bytes = 0
         is_command = shard.kind == "command"
         self._roots = (folder.work, changes_folder(folder.work)) if is_command else (folder.out,)
         self._given = _disk_usage(folder.work) if is_command else (0, 0)
@@ -116,6 +112,7 @@ class FileWatch:
     def _check_scratch(self, unnamed_bytes: int) -> None:
         files, size = _disk_usage(*self._roots)
         size += unnamed_bytes + _size(self._folder.stderr) - self._given[1]
+        self._scratch_bytes = size
         limit = f"scratch_mb = {self._bytes_max >> 20}"
         if size > self._bytes_max:
             raise MeshError("scratch-limit", f"its files take more space than its limit of {limit}")
@@ -135,36 +132,35 @@ class FileWatch:
 
 
 class ResidentFileWatch(FileWatch):
-    """Checks the scratch space and the lasting folder of a resident program, each to one limit.
+    """Checks the scratch space of a resident program, and applies the quota of its folder."""
 
-    A program may start with up to twice its limit, so that it can delete files after it was killed
-    for them. Its folder must not grow until it is within the limit again.
-    """
-
-    def __init__(self, shard: RunShard, folder: RunFolder, stdout: Path, lasting: Path) -> None:
+    def __init__(
+        self,
+        shard: RunShard,
+        folder: RunFolder,
+        stdout: Path,
+        lasting: Path,
+        account: FolderAccount,
+    ) -> None:
         super().__init__(shard, folder, stdout)
         self._lasting = lasting
-        self._tolerated_share = 2.0
-        self._check_lasting()
+        self._quota = FolderQuota(shard, account)
+        self._is_one_disk = lasting.stat().st_dev == folder.work.stat().st_dev
+        self._check_scratch(0)
+
+    def finish(self) -> None:
+        """Check the folder of a program that has ended, as it may have failed for lack of space."""
+        self._check_scratch(0)
 
     def _check_scratch(self, unnamed_bytes: int) -> None:
+        # The free space is read first, so that a fast writer's files explain all that is missing.
+        free = free_bytes(self._lasting)
         super()._check_scratch(unnamed_bytes)
-        self._check_lasting()
+        scratch_bytes = self._scratch_bytes if self._is_one_disk else 0
+        self._quota.check(folder_use(self._lasting), free, scratch_bytes)
 
     def _check_disk(self, needed_bytes: int) -> None:
-        """Leave the program running on a full disk, since it may be the one that makes room."""
-
-    def _check_lasting(self) -> None:
-        files, size = _disk_usage(self._lasting)
-        share = max(size / self._bytes_max, files / self._files_max)
-        if share > self._tolerated_share:
-            message = (
-                f"its folder holds {size / (1 << 20):.1f} MB in {files} files, and its limit is "
-                f"{self._bytes_max >> 20} MB and {self._files_max} files; update it with a larger "
-                "--folder-size, or remove it"
-            )
-            raise MeshError("scratch-limit", message)
-        self._tolerated_share = max(1.0, share)
+        """Leave the program running on a disk that others have filled, since it may make room."""
 
 
 class MemoryWatch:
@@ -225,6 +221,11 @@ class PortWatch:
         if port is not None:
             self._due = math.inf
             self._report(port)
+
+
+def folder_use(folder: Path) -> FolderUse:
+    """Measure the files below a folder. This blocks on the disk."""
+    return FolderUse(*_disk_usage(folder))
 
 
 def _too_many_open_files() -> MeshError:
