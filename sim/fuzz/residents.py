@@ -65,7 +65,9 @@ def _version(rng: Random, busy_s: float, *, is_good: bool) -> dict[str, Any]:
     }
     if is_good:  # Frequent heartbeats would make a long run slow.
         return keys | {"watchdog": format_seconds(rng.choice((0, 0, busy_s / 10)))}
-    behaviour = rng.choice(("crash", "hang"))
+    behaviour = rng.choice(("crash", "hang", "fill"))
+    if behaviour == "fill":
+        keys["folder_mb"] = rng.choice((10, 4_096))  # The larger folder fills the disk.
     return keys | {
         "behaviour": behaviour,
         "fails_after": format_seconds(proving_s * rng.choice((0.01, 0.2, 0.5, 0.5, 3))),

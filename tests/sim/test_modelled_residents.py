@@ -33,6 +33,7 @@ REJECTED = {"a resident program was rolled back": 1, "an update was held behind 
         (UPDATE | {"behaviour": "crash"}, REJECTED),
         (UPDATE | {"behaviour": "hang", "watchdog": "2s"}, REJECTED),
         (UPDATE | {"behaviour": "hang"}, UPDATED),
+        (UPDATE | {"behaviour": "fill", "folder_mb": 10}, REJECTED),
         ({"do": "stop-resident", "at": "5s", "from": "g"}, {"a resident program was stopped": 2}),
         ({"do": "stop-resident", "at": "5s", "from": "a"}, {"a resident program was stopped": 1}),
     ],
@@ -66,4 +67,4 @@ def test_the_swarm_adds_its_programs_without_changing_any_other_draw(monkeypatch
         assert replace(scenario, timeline=others) == generator.generate_scenario(seed).scenario
         assert seed >= RESIDENTS_FIRST_SEED or not added
         behaviours |= {getattr(each, "behaviour", "stop") for each in added}
-    assert behaviours == {"good", "crash", "hang", "stop"}
+    assert behaviours == {"good", "crash", "hang", "fill", "stop"}
