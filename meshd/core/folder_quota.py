@@ -41,7 +41,7 @@ class FolderUse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FolderAccount(msgspec.Struct, frozen=True, array_like=True):
-    """What a node remembers about a program's folder from one run to the next."""
+    """The facts about a program's folder that its node keeps from one run to the next."""
 
     before_trial: FolderUse | None = None
     """The use when an update first started, until that is proven or rolled back."""

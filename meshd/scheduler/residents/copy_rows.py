@@ -93,7 +93,7 @@ class CopyRow(msgspec.Struct, array_like=True):
     certificate: Certificate | None = None
     """The origin's last known certificate, which may be revoked after the origin is forgotten."""
     account: FolderAccount = NEW_ACCOUNT
-    """What earlier runs have left in the program's folder."""
+    """The record of what earlier runs have left in the program's folder."""
     is_out_of_space: bool = False
     """Whether `current` has been ended for the space that it takes."""
 
