@@ -27,8 +27,8 @@ LIMIT_MB = 8
 PICTURE_BYTES = 1 << 19
 PICTURES = 10 * (LIMIT_MB << 20) // PICTURE_BYTES
 
-DATABASE_MB = 6
-"""Space allowed for the rest of the home, which is mostly SQLite's write-ahead log of 4 MiB."""
+DATABASE_MB = 9
+"""Space allowed for the rest of the home, which is mostly the store's reserve of 8 MiB."""
 
 FLAGS = ("--name", "sat", "--allow-command", "--slots", "1", "--blobs-max-mb", str(LIMIT_MB))
 
