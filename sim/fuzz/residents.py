@@ -12,6 +12,7 @@ from protocols.types import SECOND
 from sim.faults.registry import format_seconds
 from sim.scenario.actions import (
     Action,
+    Pause,
     StartResidentAction,
     StopResidentAction,
     UpdateResidentAction,
@@ -29,6 +30,9 @@ FIRST_START_S = 5
 
 PROVING_MAX_S = 20
 """Longest time that a version needs to be proven, which a mesh's time to recover must cover."""
+
+PAUSED_SHARE = 1 / 2
+"""Probability that a node is paused while it tries an update that crashes."""
 
 
 def with_residents(rng: Random, scenario: Scenario) -> Scenario:
@@ -53,7 +57,22 @@ def with_residents(rng: Random, scenario: Scenario) -> Scenario:
             canary = tuple(rng.sample(nodes, min(len(nodes), rng.choice((0, 1, 1, 2)))))
             keys = _version(rng, busy_s, is_good=rng.random() < 0.5)
             actions.append(UpdateResidentAction(source=origin, canary=canary, at=at, **keys))
+    for update in [each for each in actions if isinstance(each, UpdateResidentAction)]:
+        if update.behaviour == "crash" and rng.random() < PAUSED_SHARE:
+            actions += _pause_in_trial(rng, update, nodes, busy_s)
     return replace(scenario, timeline=(*scenario.timeline, *actions))
+
+
+def _pause_in_trial(
+    rng: Random, update: UpdateResidentAction, nodes: tuple[str, ...], busy_s: float
+) -> list[Pause]:
+    """Return a pause that hides an update's crash until its proof is due, if there is time."""
+    at_s = (parse_duration(update.at) + rng.random() * parse_duration(update.fails_after)) / SECOND
+    length_s = parse_duration(update.healthy_after) / SECOND + rng.uniform(1, 3)
+    if at_s + length_s >= busy_s:
+        return []
+    node = rng.choice(update.canary or nodes)
+    return [Pause(nodes=(node,), at=format_seconds(at_s), lasting=format_seconds(length_s))]
 
 
 def _version(rng: Random, busy_s: float, *, is_good: bool) -> dict[str, Any]:

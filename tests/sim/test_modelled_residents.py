@@ -10,7 +10,7 @@ from sim import Simulation
 from sim.fuzz import generator
 from sim.fuzz.residents import RESIDENTS_FIRST_SEED
 from sim.fuzz.seed_run import run_scenario
-from sim.scenario.actions import ResidentAction
+from sim.scenario.actions import Pause, ResidentAction
 from sim.scenario.files import scenario_from_mapping
 
 STAR = {
@@ -62,9 +62,13 @@ def test_the_swarm_adds_its_programs_without_changing_any_other_draw(monkeypatch
     monkeypatch.setattr(generator, "with_residents", lambda rng, scenario: scenario)
     behaviours = set()
     for seed, scenario in drawn.items():
-        added = [each for each in scenario.timeline if isinstance(each, ResidentAction)]
-        others = tuple(each for each in scenario.timeline if each not in added)
-        assert replace(scenario, timeline=others) == generator.generate_scenario(seed).scenario
+        plain = generator.generate_scenario(seed).scenario
+        count = len(plain.timeline)
+        added = scenario.timeline[count:]
+        assert replace(scenario, timeline=scenario.timeline[:count]) == plain
+        assert all(isinstance(each, ResidentAction | Pause) for each in added)
         assert seed >= RESIDENTS_FIRST_SEED or not added
-        behaviours |= {getattr(each, "behaviour", "stop") for each in added}
-    assert behaviours == {"good", "crash", "hang", "fill", "stop"}
+        for each in added:
+            is_pause = isinstance(each, Pause)
+            behaviours.add("pause" if is_pause else getattr(each, "behaviour", "stop"))
+    assert behaviours == {"good", "crash", "hang", "fill", "stop", "pause"}
