@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import msgspec
 
 from meshd.core.effects import RunShard
+from meshd.core.folder_owner import FolderOwner
 from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
 from protocols.jobspec import JobSpec, ResidentSpec
 from protocols.types import Duration, NodeId
@@ -30,6 +31,8 @@ class RunResident:
     """The account of the program's folder as of its previous run."""
     is_trial: bool = False
     """Whether this is an update that may still be rolled back."""
+    owner: FolderOwner | None = None
+    """The record that the driver keeps beside the folder, so that a restore can find it."""
 
     @property
     def run(self) -> str:

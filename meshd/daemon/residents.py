@@ -20,6 +20,7 @@ from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.api.program_channel import serve_channel
 from meshd.daemon.driver import ResidentOrder
 from meshd.host.adapters.home_folder import resident_folder
+from meshd.host.adapters.owner_files import record_owner
 from meshd.host.adapters.terminal import print_warning
 from meshd.host.workers.resident_folders import delete_folder
 from meshd.host.workers.resident_process import ResidentHost, ResidentProcess, cannot_run
@@ -82,6 +83,8 @@ class ResidentRunner:
         await self._guard.ready.wait()
         if deletion := self._deletions.get(order.program):
             await deletion.wait()
+        if order.owner:
+            await trio.to_thread.run_sync(record_owner, self._home, order.owner)
         try:
             ours, theirs = socket.socketpair()
         except OSError as error:

@@ -6,16 +6,18 @@ command. Each kind of row declares, as its `RowPolicy`, what that does with it.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from meshd.core import Persist
+from meshd.core.folder_owner import FolderOwner
 from meshd.core.rows import RowPolicy, prefix_of
 from meshd.network.gossip.sky_manifests import FIRST_MANIFEST_ROW
 from meshd.network.letters.mailbox import StoredLetter
 from meshd.network.letters.restored import after_restore
 from meshd.node.stored_rows import check_rows, row_kinds
 from meshd.scheduler.recovery.restored_rows import RESTORED_ROW, restore_jobs
+from meshd.scheduler.residents.copy_rows import reattach_folders
 from protocols.types import Instant, JobId, NodeId
 
 
@@ -31,7 +33,9 @@ class Restoration:
     """The node's unfinished jobs, which are "unknown" until a guardian reports on them."""
 
 
-def declare_restored(rows: Mapping[str, bytes], now: Instant, me: NodeId) -> Restoration:
+def declare_restored(
+    rows: Mapping[str, bytes], now: Instant, me: NodeId, folders: Iterable[FolderOwner] = ()
+) -> Restoration:
     """Return what must change in the store of a stopped node that has gone back in time.
 
     Declaring it twice is harmless. Unreadable rows are quarantined, as they are at a start.
@@ -40,6 +44,7 @@ def declare_restored(rows: Mapping[str, bytes], now: Instant, me: NodeId) -> Res
         rows: All rows of the store.
         now: The mission time of the restore.
         me: The id of the node.
+        folders: The owners of the resident programs' folders that the node has.
     """
     checked = check_rows(tuple(rows.items()))
     usable = dict(checked.usable)
@@ -50,6 +55,6 @@ def declare_restored(rows: Mapping[str, bytes], now: Instant, me: NodeId) -> Res
     dates = dict.fromkeys(
         (RESTORED_ROW.prefix, FIRST_MANIFEST_ROW.prefix), str(max(1, now)).encode()
     )
-    changes = {**letter_changes, **job_changes, **dates}
+    changes = {**letter_changes, **job_changes, **reattach_folders(usable, folders), **dates}
     assert all(row_kinds()[prefix_of(key)].policy is RowPolicy.REWRITTEN for key in changes)
     return Restoration(quarantine | changes, letters, jobs)

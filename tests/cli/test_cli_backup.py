@@ -209,3 +209,22 @@ def test_a_declared_rollback_is_neither_saved_nor_repeated(tmp_path: Path) -> No
     assert (home / "restored.json").stat().st_mtime_ns == declared_ns
     assert "restored" not in (home / "config.toml").read_text()
     assert "a copy declared with --restored" in run(home, "status")
+
+
+@pytest.mark.extended
+def test_a_program_from_after_the_backup_finds_its_folder_without_a_store(tmp_path: Path) -> None:
+    home, backup, seen = (tmp_path / name for name in ("a", "backup", "seen"))
+    script = f"printf x >>$MESHD_FOLDER/data; cp $MESHD_FOLDER/data {seen}; exec sleep 1000"
+    up(home, "--name", "a", "--allow-command")
+    run(home, "backup", backup)
+    run(home, "resident run fire --on a -- sh -c", script)
+    patience.until(seen.exists, WITHIN_S)
+    run(home, "down")
+    (home / "store.db").unlink()
+    run(home, "restore --force", backup)
+    up(home)
+    run(home, "resident run fire --on a -- sh -c", script)
+    patience.until(lambda: seen.read_text() == "xx", WITHIN_S)
+    run(home, "resident stop fire")
+    run(home, "resident rm fire")
+    patience.until(lambda: not any((home / "resident-data").iterdir()), WITHIN_S)

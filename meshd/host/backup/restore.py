@@ -35,6 +35,7 @@ from meshd.host.adapters.lost_store import (
     check_not_backup,
     check_store_exists,
 )
+from meshd.host.adapters.owner_files import folder_owners
 from meshd.host.adapters.store import Store
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.backup.copying import (
@@ -135,7 +136,7 @@ def restore_home(
                 _move_settings(staging, manifest.homes, home)
                 is_other = _is_another_node(home, manifest.node)
                 kept = [] if is_other else _keep_newer(home, staging)
-                restoration = _declare(staging, now, manifest.made_at)
+                restoration = _declare(staging, now, manifest.made_at, None if is_other else home)
                 doubt = keep_revocations(home, staging)
                 if is_other:
                     doubt = f"{home} was another node's home"
@@ -161,13 +162,19 @@ def declare_rollback(home: Path, now: Instant) -> Restoration:
             message = f"{home} has no {name}, so it is not a restored home"
             raise MeshError("bad-home", f"{message}; put back all of it, or omit --restored")
     with explaining_errors(f"declare {home} restored", home), HomeLock(home):
-        return _declare(home, now, None)
+        return _declare(home, now, None, None)
 
 
-def _declare(home: Path, now: Instant, backup_at: str | None) -> Restoration:
-    """Make a rolled-back store safe in one commit, and record that for `meshd status`."""
+def _declare(home: Path, now: Instant, backup_at: str | None, replaced: Path | None) -> Restoration:
+    """Make a rolled-back store safe in one commit, and record that for `meshd status`.
+
+    Args:
+        replaced: The node's present home, whose resident programs' folders will stay, if any.
+    """
+    folders = folder_owners(home) | (folder_owners(replaced) if replaced else {})
+    owners = [owner for owner in folders.values() if owner]
     with closing(Store(home / STORE)) as store:
-        restoration = declare_restored(dict(store.load()), now, load(home / KEY).node_id)
+        restoration = declare_restored(dict(store.load()), now, load(home / KEY).node_id, owners)
         trio.run(store.commit, list(restoration.changes.items()))
     record = {"at": system_time_text(), "backup_at": backup_at}
     write_atomically(home / RESTORED, msgspec.json.encode(record))

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping
+
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
 from meshd.core import RunResident, RunShard
+from meshd.core.folder_owner import FolderOwner
 from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
 from meshd.core.rows import RowKind, RowPolicy, packed
 from protocols.bounds import WORK_NS_MAX
@@ -51,8 +54,9 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             scratch_bytes_max=limits.scratch_mb << 20 if limits.scratch_mb else UNSET,
         )
         settings = replace(self.settings, ports=self.settings.ports or (row.name,))
+        owner = FolderOwner(row.program, row.origin, row.name, row.stamp)
         return RunResident(
-            row.program, row.name, self.number, settings, shard, row.account, row.is_trial
+            row.program, row.name, self.number, settings, shard, row.account, row.is_trial, owner
         )
 
 
@@ -96,6 +100,8 @@ class CopyRow(msgspec.Struct, array_like=True):
     """The record of what earlier runs have left in the program's folder."""
     is_out_of_space: bool = False
     """Whether `current` has been ended for the space that it takes."""
+    found: FolderOwner | None = None
+    """A folder that a restore has found, and that the program got only after the backup."""
 
     @property
     def key(self) -> str:
@@ -124,5 +130,23 @@ class CopyRow(msgspec.Struct, array_like=True):
         return list(dict.fromkeys(cid for each in versions if each for cid in each.cids))
 
 
-COPY_ROW = RowKind("resident-copy/", packed(CopyRow), RowPolicy.DATA)
+COPY_ROW = RowKind("resident-copy/", packed(CopyRow), RowPolicy.REWRITTEN)
 """A `CopyRow`. The origin and the program's name follow the prefix."""
+
+
+def reattach_folders(rows: Mapping[str, bytes], folders: Iterable[FolderOwner]) -> dict[str, bytes]:
+    """Return the rows that lead a restored node to the folders that its backup does not know.
+
+    Args:
+        folders: The owners of the folders that the node has after the restore.
+    """
+    copies = {(row.origin, row.name): row for _, row in COPY_ROW.read(rows.items())}
+    changes = {}
+    for owner in sorted(folders, key=lambda owner: owner.stamp):
+        row = copies.get((owner.origin, owner.name)) or CopyRow(owner.origin, owner.name)
+        if owner.program == row.program or owner.stamp <= row.stamp:
+            continue
+        # Any namesake in the backup has been removed since, so only a tombstone remains of it.
+        tombstone = CopyRow(row.origin, row.name, row.stamp, "stop", row.ordered, found=owner)
+        changes[row.key] = msgpack.encode(tombstone)
+    return changes

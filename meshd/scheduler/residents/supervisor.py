@@ -123,9 +123,20 @@ class Supervisor:
         if version is not None and version != row.wanted:
             row.wanted = version
             row.is_rejected = False
+        if row.found and order.stamp >= row.found.stamp:
+            self._settle_found_folder(row.found.program, order)
         if version is not None and not row.program:
             tag = blake2b(f"{row.key} {order.stamp}".encode(), digest_size=8).hexdigest()
             row.program = f"{row.name}-{tag}"
+
+    def _settle_found_folder(self, program: str, order: ResidentOrder) -> None:
+        """Give the program the folder that a restore has found, or delete that at its removal."""
+        if order.goal == "remove":
+            self._effects.append(DeleteResidentFolder(program))
+            self.row.found = None
+        elif order.spec is not None and not self.row.program:
+            self.row.program = program
+            self.row.found = None
 
     def on_boot(self, now: Instant) -> None:
         """Count a crash of the node as a failure, because the program may have caused it."""
@@ -206,7 +217,9 @@ class Supervisor:
             self._restart_at = None
             if row.is_discarded:
                 self._effects += [DeleteResidentFolder(row.program)] if row.program else []
-                self.row = CopyRow(row.origin, row.name, row.stamp, row.goal, row.ordered)
+                self.row = CopyRow(
+                    row.origin, row.name, row.stamp, row.goal, row.ordered, found=row.found
+                )
         effects = self._effects
         self._effects = []
         return effects
