@@ -509,6 +509,8 @@ class Node:
             steady.restore(rows, now, is_chosen=is_chosen, ran_at=last_date(rows, now))
             effects = moves + self._deliver(replace(event, rows=rows), now)
         else:
+            if type(event) is PayloadOffered:
+                self.router.local_health.on_payload_released(event.packet, now)
             effects = self._deliver(event, now)
         if self.requests.open:
             effects += self.requests.advance(effects, now)
@@ -716,6 +718,7 @@ class Node:
             elif kind is PayloadOffered and (self._commits or self._overtakes_write(step, stack)):
                 # Once the forwarder has a packet, any later event may send it. A payload that
                 # follows a write therefore goes to the driver, which posts it after the commit.
+                self.router.local_health.held_payloads[step.packet] = now
                 effects.append(step)
             elif kind is PayloadArrived and step.port not in RESERVED_PORTS:
                 effects.append(step)

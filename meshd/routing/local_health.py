@@ -12,7 +12,8 @@ from collections import deque
 
 from meshd.base.pauses import STALL_NS
 from meshd.base.waits import REAL_TIME, Pace
-from protocols.types import MILLISECOND, SECOND, Duration, Instant
+from meshd.core.disk_monitor import PROMPT_WRITE_NS
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, PacketId
 
 WAKES = 8
 """Smoothing of the moving averages of lateness: each new sample has a weight of 1 / WAKES."""
@@ -102,6 +103,23 @@ class LocalHealth:
 
         The two look alike: much time has passed in which the node could not hear anyone.
         """
+        self.held_payloads: dict[PacketId, Instant] = {}
+        """The time since which each payload has waited for a commit, oldest first."""
+        self._released_late_at: Instant = 0
+
+    def on_payload_released(self, packet: PacketId, now: Instant) -> None:
+        """Record that a payload is offered, which may have waited for a commit."""
+        if now - self.held_payloads.pop(packet, now) > self._clock_pace.stretch(PROMPT_WRITE_NS):
+            self._released_late_at = now
+
+    def commit_late_at(self, now: Instant) -> Instant:
+        """Return the latest time at which a payload was held up by a slow commit, or 0.
+
+        Unlike an announcement of slow commits, this shows the very first of them.
+        """
+        held_ns = now - next(iter(self.held_payloads.values()), now)
+        is_late = held_ns > self._clock_pace.stretch(PROMPT_WRITE_NS)
+        return now if is_late else self._released_late_at
 
     def on_timer(self, due_at: Instant, now: Instant) -> None:
         """Record that the node's earliest timer, which was due at `due_at`, has fired."""

@@ -143,6 +143,16 @@ def test_slow_disks_on_all_nodes_lose_no_shard(commit_s):
     assert not any(host.node.is_sick for host in world.hosts.values())
 
 
+def test_an_offer_that_waits_for_the_first_slow_commit_does_not_expire():
+    world = triangle()
+    strike(world, "a", "hangs")
+    submit(world, on=("b",), shards=1, estimate_s=0.5, guardians=1)
+    world.run_for(6 * SECOND)
+    mend(world, "a")
+    seconds_until_completed(world)
+    assert len(reports(world, "offered")) == 1
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("commit_s", [3, 6])
 def test_a_service_on_slow_disks_takes_turns_and_survives_its_leader(commit_s):

@@ -63,6 +63,7 @@ ALWAYS_USED = {
     "start-resident": "name on canary behaviour healthy_after watchdog program_bytes",
     "update-resident": "name on canary behaviour healthy_after watchdog program_bytes",
     "stop-resident": "name",
+    "fill-disk": "how",
     "flip-bit": "blob name",
     "reboot": "by down",
     "renew": "lifetime",

@@ -84,7 +84,7 @@ NOTED = frozenset((*INCIDENTS, EXPIRED, "clock-differs"))
 """The codes of the notes that a node passes to `Health`, as `ProblemNoted`."""
 
 _BLOCKED = {
-    "disk-full": "the disk is full, so nothing can be stored",
+    "disk-full": "the disk is full, so no new work can be stored",
     "store-locked": "another program has locked the database, so nothing can be stored",
     "store-stalled": "the disk does not finish its writes, so nothing can be stored",
     "store-unavailable": "the database cannot be used for now, so nothing can be stored",

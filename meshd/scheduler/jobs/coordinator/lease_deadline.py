@@ -208,11 +208,13 @@ class LeaseDeadlines:
         return PROMPT.stretched(self._router.pace).is_gap(route.wait_ns)
 
     def has_just_stalled(self, now: Instant) -> bool:
-        """Return whether this node was paused, or its clock set forward, too recently to judge.
+        """Return whether this node was paused or held up too recently to judge a lease.
 
-        A holder whose renewals this node had no chance to hear must not lose its lease.
+        A holder must not lose its lease if this node had no chance to hear its renewals, or if its
+        offer has waited for a commit. A forward step of the clock looks like a pause.
         """
-        stalled_at = self._router.local_health.stalled_at
+        health = self._router.local_health
+        stalled_at = max(health.stalled_at, health.commit_late_at(now))
         return 0 < stalled_at > now - self._router.pace.stretch(LEASE_NS // 2)
 
     def may_be_backlogged(self, renewed_at: Instant, lease_ns: Duration, now: Instant) -> bool:
