@@ -19,7 +19,7 @@ pytestmark = pytest.mark.long
 MARGIN_S = 15
 """Time by which a sick disk may delay work more than the death of its node does."""
 
-IN_CI = [("busy-leader", "full"), ("holder", "hangs")]
+IN_CI = [("busy-leader", "hangs"), ("holder", "full")]
 """The cells that CI runs. All others are extended."""
 
 

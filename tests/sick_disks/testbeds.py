@@ -171,8 +171,8 @@ class RealTestbed(Testbed):
             case "dead":
                 self._kill(self.victim)
             case "full":
-                _fill_disk(home / "ballast")
-                self._fault.callback((home / "ballast").unlink)
+                _fill_disk(home / "filler")
+                self._fault.callback((home / "filler").unlink)
             case "locked":
                 store = sqlite3.connect(home / "store.db", isolation_level=None, timeout=WITHIN_S)
                 self._fault.enter_context(closing(store)).execute("BEGIN IMMEDIATE")
@@ -184,9 +184,9 @@ class RealTestbed(Testbed):
         self._fault.close()
 
 
-def _fill_disk(ballast: Path) -> None:
+def _fill_disk(filler: Path) -> None:
     """Write to a file until its disk has no byte left."""
-    with ballast.open("wb", buffering=0) as file:
+    with filler.open("wb", buffering=0) as file:
         try:
             for block in iter(partial(bytes, 1 << 20), None):
                 file.write(block)
