@@ -139,6 +139,9 @@ _PresenceChange: TypeAlias = (
 _CHANGE_PRESENCE = frozenset(get_args(_PresenceChange))
 """The types of the events after which a node republishes its presence."""
 
+_CONCERN_TIMING = frozenset((ClockStepped, PayloadOffered))
+"""The types of the events that change how the node judges elapsed time."""
+
 _ALSO_FOR_THE_DRIVER = frozenset((PayloadLost, BlobFailed, ReportJob))
 """The types of the signals that applications need as well as the node's machines."""
 
@@ -495,9 +498,8 @@ class Node:
         self._commits = False
         self.requests.performed = ()
         steady = self.router.steady
-        if type(event) is ClockStepped:  # Nothing may read the steady clock before it knows.
-            steady.on_step(event.by_ns, now)
-            self._reread_deadlines(self._in_use)
+        if type(event) in _CONCERN_TIMING:
+            self._on_timing(event, now)
         if now >= self._day_ends_at:
             self._end_day(now)
         if type(event) is TimerFired:
@@ -509,8 +511,6 @@ class Node:
             steady.restore(rows, now, is_chosen=is_chosen, ran_at=last_date(rows, now))
             effects = moves + self._deliver(replace(event, rows=rows), now)
         else:
-            if type(event) is PayloadOffered:
-                self.router.local_health.on_payload_released(event.packet, now)
             effects = self._deliver(event, now)
         if self.requests.open:
             effects += self.requests.advance(effects, now)
@@ -530,6 +530,14 @@ class Node:
         if now >= steady.save_at or (self._commits and now >= steady.stale_at):
             effects.append(self._save_clock(now))
         return worker_orders_first(effects) if self._commits else effects
+
+    def _on_timing(self, event: Event, now: Instant) -> None:
+        """Note a step of the clock, or the end of a payload's wait, before any machine runs."""
+        if isinstance(event, ClockStepped):
+            self.router.steady.on_step(event.by_ns, now)
+            self._reread_deadlines(self._in_use)
+        elif isinstance(event, PayloadOffered):
+            self.router.local_health.on_payload_released(event.packet, now)
 
     def _perform(self, event: Event, now: Instant) -> list[Effect]:
         """Handle an event that a request has yielded, as a part of the present one."""

@@ -91,12 +91,16 @@ async def test_a_read_passes_a_write_that_hangs(nursery, mock_clock, monkeypatch
     monkeypatch.setattr(store, "flush", disk_answers.wait)
     driver._perform([FlushBlobs()])
     await trio.sleep(1)
-    driver.set_paused(still=True)
+    piece_posted = trio.Event()
+    monkeypatch.setattr(
+        driver._blob_disk,
+        "_enqueue",
+        lambda e: isinstance(e, PayloadOffered) and piece_posted.set(),
+    )
     driver._perform([ReadBlob(PacketId("p"), cid, 0, 8, NodeId("far"), SECOND)])
     monkeypatch.setattr(type(driver.disk), "is_stalled", True)
     try:
         with trio.fail_after(HUNG_S * mock_clock.rate):
-            while not any(isinstance(each, PayloadOffered) for each in driver.unhandled):
-                await trio.sleep(1)
+            await piece_posted.wait()
     finally:
         disk_answers.set()

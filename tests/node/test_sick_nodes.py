@@ -146,11 +146,11 @@ def test_slow_disks_on_all_nodes_lose_no_shard(commit_s):
 def test_an_offer_that_waits_for_the_first_slow_commit_does_not_expire():
     world = triangle()
     strike(world, "a", "hangs")
-    submit(world, on=("b",), shards=1, estimate_s=0.5, guardians=1)
+    submit(world, on=("b",), shards=1, estimate_s=0.1, guardians=1)
     world.run_for(6 * SECOND)
     mend(world, "a")
     seconds_until_completed(world)
-    assert len(reports(world, "offered")) == 1
+    assert reports(world, "replaced") == []
 
 
 @pytest.mark.long

@@ -60,8 +60,8 @@ ALWAYS_USED = {
     " release",
     "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes remove_files"
     " replace",
-    "start-resident": "name on canary behaviour healthy_after watchdog program_bytes",
-    "update-resident": "name on canary behaviour healthy_after watchdog program_bytes",
+    "start-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb",
+    "update-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb",
     "stop-resident": "name",
     "fill-disk": "how",
     "flip-bit": "blob name",
