@@ -147,6 +147,12 @@ V9_FEATURES = frozenset({"job.resident"})
 V10 = "v10"
 """Feature of a node of release 0.10.0 or later."""
 
+OLDEST_PEER = V9
+"""Feature of the oldest release whose nodes get work. Older ones only link and relay."""
+
+OLDEST_PEER_RELEASE = "0.9.0"
+"""The release that `OLDEST_PEER` stands for, which is the one before this."""
+
 SANDBOX = "sandbox."
 """Prefix of the feature `sandbox.LEVEL`, which says how a daemon confines its commands."""
 

@@ -15,7 +15,7 @@ from meshd.orbits.geometry import Geometry
 from meshd.routing.node_index import LayeredMap, recency
 from meshd.routing.node_sites import NodeSites
 from protocols.abilities import Ability
-from protocols.features import SICK, commit_s_in
+from protocols.features import OLDEST_PEER, SICK, commit_s_in
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
@@ -138,6 +138,19 @@ class Directory:
         """
         member = self.members.get(node)
         return None if member is None else self._repeated_at.get(node, member.issued_at)
+
+    def knows(self, node: NodeId) -> bool:
+        """Return whether a node's presence is known, and shows a release that may get work.
+
+        In a lattice, few presences are known.
+        """
+        member = self.members.get(node)
+        return member is not None and OLDEST_PEER in member.presence.features
+
+    def is_too_old(self, node: NodeId) -> bool:
+        """Return whether a node is known to run a release that is too old to get any work."""
+        member = self.members.get(node)
+        return member is not None and OLDEST_PEER not in member.presence.features
 
     def supports(self, node: NodeId, ability: Ability) -> bool:
         """Return whether a node has an ability. An unknown node has those that are assumed."""
