@@ -73,6 +73,7 @@ class Sink:
         self._ownership = ownership
         self.on_change: Callable[[JobId], None] = lambda job: None
         self._steady = context.steady
+        self._directory = context.router.directory
         self._repairs = repairs
         self.holds = context.holds
         self._has_ended = has_ended
@@ -211,7 +212,9 @@ class Sink:
         priority = DEFAULT_PRIORITY if ready.priority is None else ready.priority
         kind = OwnerKind.ARRIVING_RESULT
         self.holds.declare(kind, key, cids)
-        return [BlobWanted(cid, ready.holder, FETCH_NS, priority, owner=kind) for cid in cids]
+        # A store's first small blob creates a database, which takes about a dozen fsyncs.
+        wait_ns = FETCH_NS + 3 * self._directory.commit_delay_ns(ready.holder)
+        return [BlobWanted(cid, ready.holder, wait_ns, priority, owner=kind) for cid in cids]
 
     def _is_foreign(self, scheduler: NodeId, ready: ResultReady) -> bool:
         """Return whether a result is another operator's. Its leader stands for an unknown home."""
