@@ -14,9 +14,10 @@ from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from meshd.client import Job, Mesh, MeshError, Placement
+from meshd.client import Job, Limits, Mesh, MeshError, Placement
 from meshd.scheduler.replication.sleep import IDLE_NS
 from protocols.types import SECOND
+from tests.patience import HUNG_S
 from tests.sick_disks.testbeds import Links, Testbed
 
 TRIANGLE: Links = ("ab", "av", "bv")
@@ -55,7 +56,7 @@ class RefusedError(Exception):
 def gated_job(testbed: Testbed, on: str, then: str = "echo done", **keys) -> Job:
     """Return a job for these nodes whose shards are still running when the fault begins."""
     command = ["sh", "-c", f"{testbed.gate}; {then}"]
-    defaults = {"guardians": 1, "estimate_s": SHARD_S}
+    defaults = {"guardians": 1, "estimate_s": SHARD_S, "limits": Limits(wall_s=HUNG_S)}
     return Job(command=command, placement=Placement(nodes=tuple(on)), **defaults | keys)
 
 
