@@ -6,6 +6,7 @@ user gives a `ResidentOrder` with a higher stamp, and a member follows the highe
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec
@@ -32,6 +33,94 @@ Goal: TypeAlias = Literal["run", "stop", "remove"]
 """The state that an order asks for. Only "remove" deletes the program's folder."""
 
 
+class ResidentState(StrEnum):
+    """The state of a resident program on one node.
+
+    Messages and views hold a state as a string, because an error code or a state of a later release
+    may stand in its place. Compare such a string with a member, or classify it with `parse`.
+    """
+
+    HELD = "held"
+    """The origin holds back the latest version until the canaries have proven it."""
+    ORDERED = "ordered"
+    """The latest version was ordered, and the node has not confirmed it or switched to it yet."""
+    FETCHING = "fetching"
+    """The node is downloading the program's files."""
+    PROVING = "proving"
+    """The version runs, but has not yet run long enough to count as healthy."""
+    RUNNING = "running"
+    """The ordered version runs and is proven."""
+    BACKOFF = "backoff"
+    """The program is down and will be restarted."""
+    ROLLED_BACK = "rolled-back"
+    """The ordered version kept failing, so the node runs its last proven version."""
+    STOPPING = "stopping"
+    """A stop was ordered, but the process may still run."""
+    STOPPED = "stopped"
+    """The program has ended on its origin's order, and its folder remains."""
+    STOPPED_LOCALLY = "stopped-locally"
+    """A user of the node itself has stopped the program, which no update overrides."""
+    REMOVING = "removing"
+    """A removal was ordered, and the node has not confirmed it yet."""
+    REMOVED = "removed"
+    """The node has deleted the program and its folder. Only reports have this state."""
+    MISSING = "missing"
+    """The node has lost the program, and its origin has not sent it again."""
+    OTHER = "other"
+    """The result of `parse` for an error code or an unknown state. It is never sent or shown."""
+
+    @classmethod
+    def parse(cls, text: str) -> ResidentState:
+        """Return the state with a name, or `OTHER` if this release has none."""
+        try:
+            return cls(text)
+        except ValueError:
+            return cls.OTHER
+
+    @property
+    def is_rolling_out(self) -> bool:
+        """Whether the node is on its way to running the latest version."""
+        return self in (self.HELD, self.ORDERED, self.FETCHING, self.PROVING)
+
+    @property
+    def is_on_trial(self) -> bool:
+        """Whether a canary has taken its order, and has neither proven nor rejected it."""
+        return self in (self.FETCHING, self.PROVING, self.BACKOFF)
+
+    @property
+    def runs_proven_version(self) -> bool:
+        """Whether the node runs a version to which it can roll back."""
+        return self in (self.RUNNING, self.ROLLED_BACK)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the program is down, or its latest version has been rejected."""
+        return self in (self.BACKOFF, self.ROLLED_BACK)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the node has confirmed a stop."""
+        return self in (self.STOPPED, self.STOPPED_LOCALLY)
+
+    @property
+    def may_have_files(self) -> bool:
+        """Whether the node is worth asking for the files of a version that the origin has lost."""
+        return self in (self.HELD, self.PROVING, self.RUNNING, self.ROLLED_BACK)
+
+    @property
+    def counts_towards_limit(self) -> bool:
+        """Whether a program that its origin wants to run counts towards its node's maximum."""
+        return self not in (self.STOPPED_LOCALLY, self.REMOVING)
+
+    def shows_rollback(self, *, is_behind: bool) -> bool:
+        """Return whether the node has rolled back, even if its earlier version is down too.
+
+        Args:
+            is_behind: Whether the node's version is older than the one that was ordered.
+        """
+        return self == self.ROLLED_BACK or (self == self.BACKOFF and is_behind)
+
+
 class ResidentOrder(msgspec.Struct, frozen=True, array_like=True, tag="reside"):
     """An origin's request to run, stop or remove a program. The answer is a `ResidentReport`."""
 
@@ -54,6 +143,7 @@ class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing
     sent_at: Nanoseconds
     """The time of the report, which increases strictly until the member restarts."""
     state: Code
+    """A `ResidentState`, a state of a later release, or the error code of a refusal."""
     stamp: Nanoseconds
     """The stamp of the order that the member follows, or that it refuses."""
     goal: Goal | None = None

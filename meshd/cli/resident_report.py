@@ -11,21 +11,33 @@ from meshd.base.units import spell_duration
 from meshd.cli.output import Columns, format_count, print_fields, print_records
 from meshd.cli.problems import describe_problem, format_age
 from meshd.host.adapters.terminal import print_json, print_line, print_status
+from protocols.features import OLDEST_PEER_RELEASE
+from protocols.resident import ResidentState
 from protocols.types import SECOND
 
-_EXPLANATIONS = {
-    "ordered": "version {version} is not confirmed yet, which takes a contact",
-    "backoff": "the program is down and will be restarted; see: meshd resident logs {name}",
-    "rolled-back": "version {version} kept failing, so the node went back to the last proven "
-    "version; see: meshd resident logs {name}",
-    "stopping": "the stop is not confirmed yet, so the program may still run",
-    "stopped-locally": "stopped on the node itself; `meshd resident rm {name} --here` there "
-    "deletes its folder, and lets the next update start it",
-    "removing": "the removal is not confirmed yet, which takes a contact; to unlist a node that "
-    "will never return, repeat: meshd resident rm {name}",
-    "missing": "the node has lost the program; send it with: meshd resident update {name}",
+_EXPLANATIONS: dict[str, str] = {
+    ResidentState.ORDERED: "version {version} is not confirmed yet, which takes a contact",
+    ResidentState.BACKOFF: (
+        "the program is down and will be restarted; see: meshd resident logs {name}"
+    ),
+    ResidentState.ROLLED_BACK: (
+        "version {version} kept failing, so the node went back to the last proven version; see: "
+        "meshd resident logs {name}"
+    ),
+    ResidentState.STOPPING: "the stop is not confirmed yet, so the program may still run",
+    ResidentState.STOPPED_LOCALLY: (
+        "stopped on the node itself; `meshd resident rm {name} --here` there deletes its folder, "
+        "and lets the next update start it"
+    ),
+    ResidentState.REMOVING: (
+        "the removal is not confirmed yet, which takes a contact; to unlist a node that will "
+        "never return, repeat: meshd resident rm {name}"
+    ),
+    ResidentState.MISSING: (
+        "the node has lost the program; send it with: meshd resident update {name}"
+    ),
     "kind-not-allowed": "refused, because the daemon there runs without --allow-command, is older "
-    "than 0.9.0, or has a platform that the image lacks",
+    f"than {OLDEST_PEER_RELEASE}, or has a platform that the image lacks",
     "remote-not-allowed": "refused, because the daemon there takes no work from other nodes; see "
     "its --accept-jobs",
     "foreign-operator": "refused, because the node belongs to another operator",
@@ -44,9 +56,6 @@ _DOWN_AFTER_ROLLBACK = (
 )
 """The explanation of `backoff` on a node that has rejected the latest version."""
 
-_FAILING = ("backoff", "rolled-back")
-"""The states of the nodes whose errors are the most urgent."""
-
 
 def print_rollout(summary: dict[str, Any], json: bool) -> None:
     """Say where a version that has just been ordered goes, and how well it is confined there."""
@@ -54,7 +63,7 @@ def print_rollout(summary: dict[str, Any], json: bool) -> None:
         return print_json(summary)
     name = summary["name"]
     nodes = summary["nodes"]
-    held = sum(node["state"] == "held" for node in nodes)
+    held = sum(_state(node) == ResidentState.HELD for node in nodes)
     first = [node["node_name"] for node in nodes if node["canary"] or not held]
     print_status(f"version {summary['version']} of {name} is on its way to {some_names(first)}")
     if held:
@@ -79,7 +88,7 @@ def print_listing(rows: list[dict[str, Any]]) -> None:
     for row in rows:
         if failed := [node for node in row["nodes"] if node["error"]]:
             # A program in a crash loop is "proving" or "running" between its failures.
-            node = max(failed, key=lambda each: (each["state"] in _FAILING, each["restarts"]))
+            node = max(failed, key=lambda each: (_state(each).is_failing, each["restarts"]))
             print_line(f"{row['name']} on {node['node_name']}: last error: {node['error']}")
         if row["missing"]:
             print_line(f"{row['name']} on {_missing_note(row['missing'])}")
@@ -132,10 +141,10 @@ def print_logs(rows: list[dict[str, Any]], missing: list[str]) -> None:
 def _notes(summary: dict[str, Any]) -> Iterator[str]:
     """Yield each explanation, error and problem once, with the nodes to which it applies."""
     explanations = {state: text.format_map(summary) for state, text in _EXPLANATIONS.items()}
-    explanations["held"] = _why_held(summary)
+    explanations[ResidentState.HELD] = _why_held(summary)
     names_by_note = defaultdict(list)
     for node in summary["nodes"]:
-        is_down = node["state"] == "backoff" and _has_rejected(node, summary)
+        is_down = _state(node) == ResidentState.BACKOFF and _has_rejected(node, summary)
         notes = (
             _DOWN_AFTER_ROLLBACK.format_map(summary)
             if is_down
@@ -152,15 +161,23 @@ def _notes(summary: dict[str, Any]) -> Iterator[str]:
         yield _missing_note(summary["missing"])
 
 
+def _state(node: dict[str, Any]) -> ResidentState:
+    return ResidentState.parse(node["state"])
+
+
 def _has_rejected(node: dict[str, Any], summary: dict[str, Any]) -> bool:
     """Return whether a node has rolled back, even if its earlier version is down too."""
     is_behind = 0 < (node["version"] or 0) < summary["version"]
-    return bool(node["state"] == "rolled-back" or (node["state"] == "backoff" and is_behind))
+    return _state(node).shows_rollback(is_behind=is_behind)
 
 
 def _why_held(summary: dict[str, Any]) -> str:
     version = f"version {summary['version']}"
-    canaries = [node for node in summary["nodes"] if node["canary"] and node["state"] != "running"]
+    canaries = [
+        node
+        for node in summary["nodes"]
+        if node["canary"] and _state(node) != ResidentState.RUNNING
+    ]
     if any(_has_rejected(node, summary) for node in canaries):
         command = f"meshd resident update {summary['name']}"
         return f"will not get {version}, which a canary has rejected; send a fix with: {command}"

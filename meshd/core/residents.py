@@ -143,7 +143,7 @@ class ResidentNodeView:
 
     node: NodeId
     state: str
-    """A state such as "proving" or "rolled-back", or the code with which the node refuses."""
+    """A `ResidentState`, a state of a later release, or the code with which the node refuses."""
     version: int
     """The version that the node runs or has last run, or 0 if it has none."""
     restarts: int

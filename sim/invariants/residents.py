@@ -19,6 +19,7 @@ from meshd.core import (
 )
 from meshd.core.residents import ResidentView, StopResident
 from meshd.host.adapters.clock import STEP_MIN_NS
+from protocols.resident import ResidentState
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
@@ -133,7 +134,7 @@ class ResidentRollouts(Invariant):
             if isinstance(step.event, ResidentEnded) and step.event.run == history.latest.run:
                 history.is_alive = False
         for copy in host.running.residents.member.views(step.local_time) if histories else ():
-            if copy.nodes[0].state == "running" and copy.name in histories:
+            if copy.nodes[0].state == ResidentState.RUNNING and copy.name in histories:
                 histories[copy.name].proven.add(copy.nodes[0].version)
 
     def _check_proof(self, host: Host, history: _History, step: Step) -> None:
@@ -187,13 +188,17 @@ class ResidentRollouts(Invariant):
         about = host.name, copy.name, state
         history = self._histories[host.id].get(copy.name)
         is_alive = history is not None and history.is_alive
-        if is_revoked or state.startswith("stopped"):
+        if is_revoked or ResidentState.parse(state).is_stopped:
             require(not is_alive, "a stopped resident program has no process", *about)
             is_asked = any((node, copy.name) in self._stops for node in (host.id, copy.origin))
             require(is_asked or is_revoked, "only a stop ends a resident program", *about)
             self.reached["a resident program was stopped"] += 1
         elif history is not None:
-            require(is_alive or state != "running", "a running program has a process", *about)
+            require(
+                is_alive or state != ResidentState.RUNNING,
+                "a running program has a process",
+                *about,
+            )
             version = history.latest.version
             is_failing = version not in history.proven and history.starts[version] > TRIALS_MAX
             if is_failing and history.proven:
@@ -217,11 +222,14 @@ class ResidentRollouts(Invariant):
         about = host.name, order.name, order.version, copy and copy.nodes[0]
         history = self._histories[host.id].get(order.name)
         if order.is_stopped:
-            is_over = copy is None or state.startswith("stopped")
+            is_over = copy is None or ResidentState.parse(state).is_stopped
             require(is_over, "a stop reaches every node of a resident program", *about)
-        elif state in ("stopped-locally", "absent") and (host.id, order.name) in self._stops:
+        elif (
+            state in (ResidentState.STOPPED_LOCALLY, "absent")
+            and (host.id, order.name) in self._stops
+        ):
             return
-        elif history and _is_ordered(history.latest, order) and state != "stopped":
+        elif history and _is_ordered(history.latest, order) and state != ResidentState.STOPPED:
             self.reached["a resident program ended on the ordered version"] += 1
         elif history and copy and copy.version == order.version and self._has_rejected(host, copy):
             self.reached["a resident program was rolled back"] += 1
@@ -234,7 +242,7 @@ class ResidentRollouts(Invariant):
     def _has_rejected(self, host: Host, copy: ResidentView) -> bool:
         """Return whether a node has tried its latest order, and then gone back to a proven one."""
         history = self._histories[host.id][copy.name]
-        if copy.nodes[0].state not in ("rolled-back", "backoff"):
+        if not ResidentState.parse(copy.nodes[0].state).is_failing:
             return False
         if host.id in self._forgetful:  # Its trials may have come before its backup.
             return host.running.residents.member.copies[copy.origin, copy.name].row.is_rejected

@@ -39,13 +39,8 @@ from meshd.daemon.handlers.standing import absence_code, matching_nodes
 from meshd.daemon.health import node_problems
 from protocols.errors import MeshError, NotFound
 from protocols.jobspec import JobSpec, ResidentSpec
+from protocols.resident import ResidentState
 from protocols.types import SECOND, NodeId
-
-_ROLLOUT_STATES = frozenset({"held", "ordered", "fetching", "proving"})
-"""The states of a node that is on its way to running the latest version."""
-
-_STOPPED_STATES = frozenset({"stopped", "stopped-locally"})
-"""The states of a node that has confirmed a stop."""
 
 
 class ResidentsApi:
@@ -214,6 +209,7 @@ class ResidentsApi:
         )
 
     def _node(self, view: ResidentNodeView) -> ResidentNode:
+        is_stopped = ResidentState.parse(view.state).is_stopped
         return ResidentNode(
             node=view.node,
             node_name=self._names.name_of(view.node),
@@ -224,7 +220,7 @@ class ResidentsApi:
             error=view.error,
             sandbox=view.sandbox or None,
             age_s=_age_s(view),
-            code="" if view.state in _STOPPED_STATES else absence_code(self._context, view.node),
+            code="" if is_stopped else absence_code(self._context, view.node),
             problems=node_problems(self._context, view.node),
         )
 
@@ -247,18 +243,18 @@ def _age_s(view: ResidentNodeView) -> float | None:
 
 def _status(view: ResidentView, nodes: list[ResidentNode]) -> ResidentStatus:
     """Sum up the states of a program's nodes, with the one that needs attention first."""
-    states = {each.code or each.state for each in nodes}
+    states = {ResidentState.parse(each.code or each.state) for each in nodes}
     if view.is_removed:
         return "removing"
-    if states <= _STOPPED_STATES:
+    if all(state.is_stopped for state in states):
         return "stopped"
-    if view.is_stopped or states == {"stopping"}:
+    if view.is_stopped or states == {ResidentState.STOPPING}:
         return "stopping"
-    if "rolled-back" in states:
+    if ResidentState.ROLLED_BACK in states:
         return "rolled-back"
-    if states - _ROLLOUT_STATES - {"running"}:
+    if not all(state.is_rolling_out or state == ResidentState.RUNNING for state in states):
         return "degraded"
-    if states & _ROLLOUT_STATES:
+    if any(state.is_rolling_out for state in states):
         return "updating" if view.version > 1 else "starting"
     return "running"
 

@@ -22,26 +22,23 @@ from meshd.scheduler.residents.member import RESIDENTS_MAX
 from meshd.scheduler.residents.origin import NODES_MAX, PROGRAMS_MAX
 from meshd.scheduler.residents.peers import operator_refusal
 from meshd.scheduler.residents.rollout import Rollout
-from protocols import abilities
 from protocols.bounds import LETTER_BYTES_MAX, NANOSECONDS_MAX
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.features import OLDEST_PEER_RELEASE
 from protocols.jobspec import JobSpec, ResidentSpec
-from protocols.resident import RESIDENT_NAME
+from protocols.resident import RESIDENT_NAME, ResidentState
 from protocols.types import NodeId
 
-_CANARY_RANKS = {
-    "running": 0,
-    "rolled-back": 0,
-    "proving": 1,
-    "backoff": 1,
-    "stopped": 1,
-    "fetching": 2,
-    "ordered": 2,
+_CANARY_RANKS: dict[str, int] = {
+    ResidentState.RUNNING: 0,
+    ResidentState.ROLLED_BACK: 0,
+    ResidentState.PROVING: 1,
+    ResidentState.BACKOFF: 1,
+    ResidentState.STOPPED: 1,
+    ResidentState.FETCHING: 2,
+    ResidentState.ORDERED: 2,
 }
 """The states of the nodes that make good canaries. Those of rank 0 have a version to return to."""
-
-_TRIAL_STATES = ("fetching", "proving", "backoff")
-"""The states of a canary that has taken its order, and has neither proven nor rejected it."""
 
 _UNFIT = 3
 """The rank of a node that refuses the program or has stopped it, and so would prove nothing."""
@@ -181,8 +178,8 @@ def _inability(context: RequestContext, node: NodeId, spec: JobSpec) -> str:
     member = router.directory.members.get(node)
     if member is None:
         return ""
-    if not router.directory.supports(node, abilities.RESIDENT_PROGRAMS):
-        return "its release is older than 0.9.0; upgrade it, or leave it out"
+    if router.directory.is_too_old(node):
+        return f"its release is older than {OLDEST_PEER_RELEASE}; upgrade it, or leave it out"
     if code := operator_refusal(context.node.trust, context.me, node):
         return f"it has no valid certificate from this node's operator ({code})"
     idle = member.presence.idle
@@ -202,7 +199,7 @@ def _check_room(context: RequestContext, name: str, nodes: list[NodeId]) -> None
     running = [each for each in residents.origin.rollouts.values() if each.goal == "run"]
     for node in nodes:
         states = {each.name: each.state_of(node) for each in running if node in each.nodes}
-        count = sum(state not in ("stopped-locally", "removing") for state in states.values())
+        count = sum(ResidentState.parse(state).counts_towards_limit for state in states.values())
         if name not in states and (count >= RESIDENTS_MAX or (node == context.me and own_code)):
             message = f"{context.names.name_of(node)} has {RESIDENTS_MAX} resident programs already"
             raise MeshError("resident-full", f"{message}; stop one with: meshd resident stop NAME")
@@ -213,7 +210,9 @@ def _update_warnings(
 ) -> list[str]:
     """Name the nodes on which an update may not do what its user expects."""
     adopted = [node for node in rollout.members if not rollout.nodes[node].chosen_at]
-    stopped = [node for node in rollout.members if rollout.state_of(node) == "stopped-locally"]
+    stopped = [
+        node for node in rollout.members if rollout.state_of(node) == ResidentState.STOPPED_LOCALLY
+    ]
     unproven = [node for node in canaries if node in rollout.nodes and _is_unproven(rollout, node)]
     groups = {
         "a bad update cannot be rolled back on a canary that has proven no version yet": unproven,
@@ -230,7 +229,11 @@ def _update_warnings(
 def _is_unproven(rollout: Rollout, node: NodeId) -> bool:
     """Return whether a node has reported that it runs a version, but never that one is proven."""
     member = rollout.nodes[node]
-    return member.report is not None and member.report.state == "proving" and not member.proven
+    return (
+        member.report is not None
+        and member.report.state == ResidentState.PROVING
+        and not member.proven
+    )
 
 
 def _default_canaries(
@@ -248,13 +251,13 @@ def _default_canaries(
     present = tuple(node for node in rollout.row.canaries if is_unfinished and node in nodes)
     if not rollout.is_new_version(spec) and (present or not is_unfinished):
         return present
-    trying = [node for node in present if rollout.state_of(node) in _TRIAL_STATES]
+    trying = [node for node in present if ResidentState.parse(rollout.state_of(node)).is_on_trial]
 
     def rank(node: NodeId) -> tuple[bool, bool, int, int, str]:
         report = rollout.nodes[node].report if node in rollout.nodes else None
         path = router.predict(context.me, node, now)
         is_absent = path is None or context.node.membership.verdict(node) in ("left", "gone")
-        state_rank = _CANARY_RANKS.get(report.state if report else "ordered", _UNFIT)
+        state_rank = _CANARY_RANKS.get(report.state if report else ResidentState.ORDERED, _UNFIT)
         arrival = path.arrive if path else NANOSECONDS_MAX
         is_useless = is_absent or state_rank == _UNFIT
         return is_useless, node not in trying, state_rank, arrival, context.names.name_of(node)

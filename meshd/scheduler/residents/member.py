@@ -47,7 +47,13 @@ from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
 from protocols.jobspec import NO_OPTIONS, JobSpec
 from protocols.platforms import image_for
-from protocols.resident import ResidentMessage, ResidentOrder, ResidentReport, ResidentReportSeen
+from protocols.resident import (
+    ResidentMessage,
+    ResidentOrder,
+    ResidentReport,
+    ResidentReportSeen,
+    ResidentState,
+)
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 RESIDENTS_MAX = 8
@@ -124,13 +130,6 @@ class ResidentMember:
     def installed(self) -> list[Copy]:
         """Return the copies that have not been removed."""
         return [copy for copy in self.copies.values() if copy.row.program]
-
-    def run_of(self, program: str) -> str:
-        """Return the id of the present run of the program with a key, or "" if it has none."""
-        for copy in self.installed():
-            if copy.row.program == program and copy.supervisor.process:
-                return copy.supervisor.process.run
-        return ""
 
     def views(self, now: Instant) -> list[ResidentView]:
         """Return the programs on this node by name, a running one before its stopped namesakes."""
@@ -282,11 +281,11 @@ class ResidentMember:
         if not is_known and len(self.installed()) >= RECORDS_MAX:
             code = code or "resident-full"
         if order.goal != "run":
-            done = "stopped" if order.goal == "stop" else "removed"
+            done = ResidentState.STOPPED if order.goal == "stop" else ResidentState.REMOVED
             return done if code and not is_known else ""
         spec = order.spec
         if code or spec is None:
-            return code or "missing"
+            return code or ResidentState.MISSING
         if not spec.resident or key_fault(spec, "a resident program"):
             return "bad-job"
         return self._settings_refusal(origin, spec) or self.room_refusal(origin, order.name)
@@ -443,5 +442,5 @@ class ResidentMember:
             if code := self._settings_refusal(row.origin, row.target.spec):
                 return code
             if self._context.holds.absent(row.target.cids):
-                return copy.fetch_code or "fetching"
+                return copy.fetch_code or ResidentState.FETCHING
         return copy.supervisor.state

@@ -34,9 +34,14 @@ from meshd.scheduler.residents.rollout import NODE_ROW, PROGRAM_ROW, NodeRow, Pr
 from meshd.scheduler.standing.collection import ASKED_MAX
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
-from protocols import abilities
 from protocols.bounds import COUNT_MAX, NANOSECONDS_MAX
-from protocols.resident import ResidentMessage, ResidentOrder, ResidentReport, ResidentReportSeen
+from protocols.resident import (
+    ResidentMessage,
+    ResidentOrder,
+    ResidentReport,
+    ResidentReportSeen,
+    ResidentState,
+)
 from protocols.types import HOUR, MINUTE, Instant, NodeId
 
 PROGRAMS_MAX = 64
@@ -100,7 +105,8 @@ class ResidentOrigin:
         for node, member in rollout.nodes.items():
             age_ns = max(0, steady - member.reported_at)
             view = node_view(self._context.router, node, member.report, age_ns)
-            state = rollout.state_of(node) if self._understands(node) else "kind-not-allowed"
+            is_too_old = self._context.directory.is_too_old(node)
+            state = "kind-not-allowed" if is_too_old else rollout.state_of(node)
             nodes.append(dataclasses.replace(view, state=state, is_canary=node in row.canaries))
         return ResidentView(
             name=name,
@@ -112,10 +118,6 @@ class ResidentOrigin:
             nodes=tuple(nodes),
             is_removed=rollout.goal == "remove",
         )
-
-    def _understands(self, node: NodeId) -> bool:
-        """Return whether a node takes orders. It may have returned to an earlier release."""
-        return self._context.directory.supports(node, abilities.RESIDENT_PROGRAMS)
 
     # --- orders -----------------------------------------------------------------------------------
 
@@ -177,7 +179,7 @@ class ResidentOrigin:
         packets: list[Effect] = []
         for key in self.orders.due(now):
             name, node = key
-            if self._trust.is_revoked(node) or not self._understands(node):
+            if self._trust.is_revoked(node) or self._context.directory.is_too_old(node):
                 self.orders.add(key, now + REFRESH_NS)
                 continue
             rollout = self.rollouts[name]
@@ -232,12 +234,12 @@ class ResidentOrigin:
             self._issue(rollout, now)
         elif rollout.order_for(node) != old_order:
             self.orders.add((rollout.name, node), now)
-        if report.state == "removed" and not (member.chosen_at or member.owes_removal):
+        if report.state == ResidentState.REMOVED and not (member.chosen_at or member.owes_removal):
             return [*effects, self._forget(rollout, node)]
         self._schedule(rollout.order_for(node), node, report, now)
         effects.append(member.persist())
         if (state := rollout.state_of(node)) != old_state:
-            names = {"program": rollout.name, "node": node, "state": state}
+            names = {"program": rollout.name, "node": node, "state": str(state)}
             effects.append(Note("resident-state", {**names, "version": report.version}))
         return [*effects, *self._repair(rollout)]
 
@@ -251,7 +253,7 @@ class ResidentOrigin:
                 self.orders.add(key, now)
         elif self.orders.was_tried(key) or key not in self.orders:
             is_refused = order.spec is not None and report.goal is None
-            is_pending = is_refused or report.state == "stopping"
+            is_pending = is_refused or report.state == ResidentState.STOPPING
             self.orders.add(key, now + (REFUSED_RETRY_NS if is_pending else REFRESH_NS))
 
     def review_blobs(self, event: Event, now: Instant) -> list[Effect]:
@@ -267,8 +269,9 @@ class ResidentOrigin:
         """Fetch the damaged or vanished blobs of a program from the nodes that run it."""
         missing = self._context.holds.absent(rollout.cids)
         others = (node for node in rollout.nodes if node != self._context.me) if missing else ()
-        states = ("proving", "running", "rolled-back", "held")
-        holders = [node for node in others if rollout.state_of(node) in states]
+        holders = [
+            node for node in others if ResidentState.parse(rollout.state_of(node)).may_have_files
+        ]
         wait_ns = self._context.pace.stretch(FETCH_NS)
         fallbacks = tuple(holders[1:ASKED_MAX])
         return [

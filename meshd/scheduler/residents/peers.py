@@ -7,7 +7,7 @@ from meshd.core.trust.trust import Trust
 from meshd.routing.router import Router
 from meshd.scheduler.placement.constraints import advertised_by
 from protocols.features import sandbox_in
-from protocols.resident import ResidentReport
+from protocols.resident import ResidentReport, ResidentState
 from protocols.types import Duration, NodeId
 
 
@@ -23,7 +23,7 @@ def node_view(
     """Return what a node's latest report, if there is one, shows to a user."""
     sandbox = sandbox_in(advertised_by(router, node))
     if report is None:
-        return ResidentNodeView(node, "ordered", 0, 0, "", "", sandbox, None)
+        return ResidentNodeView(node, ResidentState.ORDERED, 0, 0, "", "", sandbox, None)
     return ResidentNodeView(
         node,
         report.state,

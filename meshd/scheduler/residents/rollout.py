@@ -12,7 +12,7 @@ from meshd.core import Persist
 from meshd.core.residents import StartResident
 from meshd.core.rows import RowKind, RowPolicy, packed
 from protocols.jobspec import JobSpec
-from protocols.resident import Goal, ResidentOrder, ResidentReport
+from protocols.resident import Goal, ResidentOrder, ResidentReport, ResidentState
 from protocols.types import Cid, Instant, NodeId
 
 
@@ -113,23 +113,23 @@ class Rollout:
         return order if may_start or order.goal != "run" else ResidentOrder(self.name)
 
     def state_of(self, node: NodeId) -> str:
-        """Return the state that a node has reported, unless that predates its order."""
+        """Return the state or error code that a node has reported, unless it predates its order."""
         member = self.nodes[node]
         report = member.report
         if member.owes_removal:
-            return "removing"
+            return ResidentState.REMOVING
         if report is None:
             return self._pending_state(node)
         is_awaited = self.is_held(node) or self.order_for(node).stamp
-        is_unaffected = self.goal == "run" and report.state == "stopped-locally"
+        is_unaffected = self.goal == "run" and report.state == ResidentState.STOPPED_LOCALLY
         if report.stamp < self.row.order.stamp and is_awaited and not is_unaffected:
             return self._pending_state(node)
-        return "stopped" if report.state == "removed" else report.state
+        return ResidentState.STOPPED if report.state == ResidentState.REMOVED else report.state
 
-    def _pending_state(self, node: NodeId) -> str:
+    def _pending_state(self, node: NodeId) -> ResidentState:
         if self.goal != "run":
-            return "stopping"
-        return "held" if self.is_held(node) else "ordered"
+            return ResidentState.STOPPING
+        return ResidentState.HELD if self.is_held(node) else ResidentState.ORDERED
 
     # --- commands ---------------------------------------------------------------------------------
 
@@ -142,7 +142,7 @@ class Rollout:
         report = self.nodes[node].report
         state = self.state_of(node)
         is_behind = report is not None and report.version < report.ordered
-        return state == "rolled-back" or (state == "backoff" and is_behind)
+        return ResidentState.parse(state).shows_rollback(is_behind=is_behind)
 
     def start(self, request: StartResident, spec: JobSpec, now: Instant) -> None:
         """Order a version for the present nodes and those of a request, canaries first."""
@@ -191,11 +191,11 @@ class Rollout:
         """Record a node's report, and release the held nodes once all canaries have proven."""
         row = self.row
         member.report = report
-        if report.state in ("running", "rolled-back"):
+        if ResidentState.parse(report.state).runs_proven_version:
             member.proven = report.version
         if report.goal is not None and report.stamp > row.order.stamp:
             self._on_forgotten_order(member, report)
-        if report.stamp > row.removed_at or report.state == "removed":
+        if report.stamp > row.removed_at or report.state == ResidentState.REMOVED:
             member.owes_removal &= report.stamp < row.removed_at
         elif report.goal is not None and row.removed_at:
             member.owes_removal = True
@@ -205,7 +205,7 @@ class Rollout:
             row.earlier = {}
 
     def _has_proven(self, node: NodeId) -> bool:
-        return node in self.nodes and self.state_of(node) == "running"
+        return node in self.nodes and self.state_of(node) == ResidentState.RUNNING
 
     def _on_forgotten_order(self, member: NodeRow, report: ResidentReport) -> None:
         """Handle a stamp that this node has issued before it lost its disk or was restored.

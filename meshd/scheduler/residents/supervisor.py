@@ -13,7 +13,7 @@ from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.core.folder_quota import SPACE_CODES
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
-from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, ResidentOrder
+from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, Goal, ResidentOrder, ResidentState
 from protocols.types import MINUTE, SECOND, Duration, Instant
 
 RESTART_BACKOFF = Backoff(SECOND, 5 * MINUTE)
@@ -33,6 +33,13 @@ WATCHDOG_CHECK = 0.6
 
 A program that sends two heartbeats within that time, as is usual, thus costs no timer events.
 """
+
+_STATES_AFTER_END: dict[Goal, ResidentState] = {
+    "run": ResidentState.STOPPED_LOCALLY,
+    "stop": ResidentState.STOPPED,
+    "remove": ResidentState.REMOVED,
+}
+"""The state of an inactive program whose process has ended, by the goal of its origin's order."""
 
 
 @dataclass(slots=True)
@@ -80,23 +87,19 @@ class Supervisor:
         """The effects that the next `review` returns."""
 
     @property
-    def state(self) -> str:
+    def state(self) -> ResidentState:
         row = self.row
         if not row.is_active:
-            return "stopping" if self.process else self._stopped_state()
+            return ResidentState.STOPPING if self.process else _STATES_AFTER_END[row.goal]
         if row.current != row.target:
-            return "ordered"
+            return ResidentState.ORDERED
         if self.process is None or self.process.is_ending:
-            return "backoff"
+            return ResidentState.BACKOFF
         if self.process.started_at is None and (row.failures or row.current == row.proven):
-            return "backoff"  # Its start may wait for the disk, for any length of time.
+            return ResidentState.BACKOFF  # Its start may wait for the disk, for any length of time.
         if row.is_rejected:
-            return "rolled-back"
-        return "running" if row.current == row.proven else "proving"
-
-    def _stopped_state(self) -> str:
-        states = {"run": "stopped-locally", "stop": "stopped", "remove": "removed"}
-        return states[self.row.goal]
+            return ResidentState.ROLLED_BACK
+        return ResidentState.RUNNING if row.current == row.proven else ResidentState.PROVING
 
     @property
     def is_crash_looping(self) -> bool:

@@ -94,6 +94,11 @@ class Fleet:
     def row(self, on: str, origin: str = "a") -> CopyRow:
         return self.world.node(on).residents.member.copies[self.world.host(origin).id, "fire"].row
 
+    def run_at(self, on: str) -> str:
+        """Return the id of the program's present run on a node, or "" if it has none."""
+        copy = self.world.node(on).residents.member.copies[self.world.host("a").id, "fire"]
+        return copy.supervisor.process.run if copy.supervisor.process else ""
+
     def backup(self, name: str) -> dict[str, bytes]:
         return dict(self.world.host(name).rows)
 

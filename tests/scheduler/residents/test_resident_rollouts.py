@@ -41,7 +41,7 @@ REMOVE = RemoveResident("fire")
 
 
 def run_on_b(fleet: Fleet) -> str:
-    return fleet.world.node("b").residents.member.run_of(fleet.row("b").program)
+    return fleet.run_at("b")
 
 
 def test_a_node_restarts_its_program_alone_and_reconnecting_restarts_nothing() -> None:

@@ -7,7 +7,7 @@ from tests.scheduler.residents.resident_fleet import Fleet, running
 
 def end_process(fleet: Fleet) -> None:
     host = fleet.world.host("b")
-    run = host.running.residents.member.run_of(fleet.row("b").program)
+    run = fleet.run_at("b")
     fleet.world.residents._processes["b"].pop(run)
     fleet.world.inject(host, ResidentEnded(run, "exit status 1"))
 
