@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from protocols.errors import MeshError
 from protocols.features import COMMIT, COMMIT_S_MAX, commit_s_in
 from protocols.types import MINUTE, SECOND
+from sim import Simulation
 from sim.scenario.actions import Submit
 from sim.world import WorldOptions, submit_job
 from tests.scheduler.services.service_groups import leader, pause_s, serve, turn
@@ -141,6 +143,18 @@ def test_slow_disks_on_all_nodes_lose_no_shard(commit_s):
     seconds_until_completed(world)
     assert len(reports(world, "offered")) == 4
     assert not any(host.node.is_sick for host in world.hosts.values())
+
+
+@pytest.mark.long
+def test_an_upload_waits_for_a_hanging_disk_and_then_ends_with_the_cause():
+    with Simulation({"members": ["a"], "duration": "3m"}) as mesh:
+        client = mesh.client("a")
+        mesh.do("fill-disk", nodes="a", how="hangs", lasting="5s")
+        client.publish("short", b"a short hang only delays this")
+        mesh.do("fill-disk", nodes="a", how="hangs", lasting="60s")
+        with pytest.raises(MeshError) as failure:
+            client.publish("long", b"a long hang refuses this")
+    assert failure.value.code == "store-stalled"
 
 
 def test_an_offer_that_waits_for_the_first_slow_commit_does_not_expire():

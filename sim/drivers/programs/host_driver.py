@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
 import trio
 
 from meshd.core import (
@@ -16,10 +19,13 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.ports import StoreBlocked
+from meshd.daemon.disk_watch import DiskWatch
 from meshd.daemon.driver import STORE_TIMEOUT_S, Driver, Observed
 from protocols.types import SECOND
 from sim.engine.host import Host
 from sim.world import World
+
+T = TypeVar("T")
 
 FIRST_REQUEST = 1 << 40
 """The first id of a handler's requests. Those of the scenario count from 0."""
@@ -33,6 +39,7 @@ class HostDriver(Driver):
         self._world = world
         self._host = host
         self._posted = self._taken = FIRST_REQUEST
+        self.disk = _HostDiskWatch(self, host)
 
     @property
     def store_blocked(self) -> StoreBlocked | None:
@@ -99,3 +106,22 @@ class HostDriver(Driver):
         self._world.sometimes("a standby took over as a model's controller", is_takeover)
         if note.code == "model-cancelled":
             self._world.sometimes(f"a model was cancelled: {note.fields['reason']}")
+
+
+class _HostDiskWatch(DiskWatch):
+    """Makes a handler's work on a simulated disk wait while that disk hangs."""
+
+    def __init__(self, driver: HostDriver, host: Host) -> None:
+        super().__init__(driver.post, driver.report)
+        self._host = host
+
+    async def unless_stalled(self, work: Callable[[], Awaitable[T]]) -> T:
+        sickness = self._host.disk.sickness
+        if sickness is not None and sickness.hangs:
+            has_answered = trio.Event()
+            sickness.write_blob(has_answered.set)
+            sickness.when_stalled(has_answered.set)
+            await has_answered.wait()
+            if sickness.hangs and (blockage := sickness.blockage(self._host.name)):
+                raise blockage
+        return await work()
