@@ -107,10 +107,15 @@ def _behind_shims(folder: Path, environ: Mapping[str, str]) -> list[Path]:
         if folder.name == "shims" and (folder.parent / "versions").is_dir():
             selected = environ.get("PYENV_VERSION", "").replace(":", " ")
             names = (selected or read_user_text(folder.parent / "version")).split()
-            versions = sorted((folder.parent / "versions").iterdir(), reverse=True)
+            versions = sorted((folder.parent / "versions").iterdir(), key=_numbers_in, reverse=True)
             prefixes = tuple(f"{name}." for name in names)
             return [each / "bin" for each in versions if f"{each.name}.".startswith(prefixes)]
     return [folder]
+
+
+def _numbers_in(folder: Path) -> tuple[list[int], str]:
+    """Return the key that sorts folders by their versions, so that 3.11.10 follows 3.11.9."""
+    return [int(number) for number in re.findall(r"[0-9]+", folder.name)], folder.name
 
 
 def _probe(program: Path) -> Interpreter | None:
