@@ -18,7 +18,7 @@ from meshd.core import (
 from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.api.program_channel import serve_channel
-from meshd.daemon.driver import ResidentOrder
+from meshd.daemon.node_ports import ResidentOrder
 from meshd.host.adapters.home_folder import resident_folder
 from meshd.host.adapters.owner_files import record_owner
 from meshd.host.adapters.terminal import print_warning

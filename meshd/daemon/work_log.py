@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.core import ReportJob, RunShard, ShardFinished
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.driver import WorkStep
+from meshd.daemon.node_ports import WorkStep
 from meshd.node.requests.job_lookup import visible_id
 from meshd.queries.scene.shard_history import ShardHistory
 from protocols.receipt import read_receipt

@@ -5,7 +5,8 @@ from __future__ import annotations
 import trio
 
 from meshd.core import RunShard
-from meshd.daemon.driver import Driver, NodePorts
+from meshd.daemon.driver import Driver
+from meshd.daemon.node_ports import NodePorts
 from meshd.node.node import Node, NodeConfig
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.blob_store import MemoryBlobStore

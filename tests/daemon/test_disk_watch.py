@@ -29,7 +29,7 @@ async def started(nursery, **ports):
 
 async def test_a_request_ends_with_the_cause_and_the_node_recovers(nursery, autojump_clock):
     driver, stub = await started(nursery)
-    driver._perform([Persist("row", b"1")])
+    driver.effects.perform([Persist("row", b"1")])
     with pytest.raises(MeshError, match="has not finished a write") as failure:
         await driver.wait_for_commits()
     assert failure.value.code == "not-stored"
@@ -52,7 +52,7 @@ async def test_work_that_cannot_be_interrupted_is_left_behind(nursery, autojump_
         await trio.lowlevel.checkpoint()
         steps.append("published")
 
-    driver._perform([Persist("row", b"1")])
+    driver.effects.perform([Persist("row", b"1")])
     with pytest.raises(StoreBlocked) as failure:
         await driver.disk.unless_stalled(upload)
     assert failure.value.code == "store-stalled"
@@ -75,7 +75,7 @@ async def test_only_a_disk_in_use_is_probed(nursery, autojump_clock, monkeypatch
     await trio.sleep(3_600)
     assert probes == []
     free_bytes = 0
-    driver._perform([Persist("row", b"1")])
+    driver.effects.perform([Persist("row", b"1")])
     await trio.sleep(3)
     assert driver.node.is_sick
     assert driver.store_blocked is None
@@ -89,7 +89,7 @@ async def test_a_read_passes_a_write_that_hangs(nursery, mock_clock, monkeypatch
     driver.post(BlobsHeld(OwnerKind.DOWNLOAD, ("a",), (cid,)))
     disk_answers = threading.Event()
     monkeypatch.setattr(store, "flush", disk_answers.wait)
-    driver._perform([FlushBlobs()])
+    driver.effects.perform([FlushBlobs()])
     await trio.sleep(1)
     piece_posted = trio.Event()
     monkeypatch.setattr(
@@ -97,7 +97,7 @@ async def test_a_read_passes_a_write_that_hangs(nursery, mock_clock, monkeypatch
         "_enqueue",
         lambda e: isinstance(e, PayloadOffered) and piece_posted.set(),
     )
-    driver._perform([ReadBlob(PacketId("p"), cid, 0, 8, NodeId("far"), SECOND)])
+    driver.effects.perform([ReadBlob(PacketId("p"), cid, 0, 8, NodeId("far"), SECOND)])
     monkeypatch.setattr(type(driver.disk), "is_stalled", True)
     try:
         with trio.fail_after(HUNG_S * mock_clock.rate):

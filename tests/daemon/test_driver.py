@@ -19,6 +19,7 @@ from meshd.core import (
     Note,
     Persist,
     ReadBlob,
+    ReadRows,
     ReleaseBlob,
     RowsRead,
     SendFrame,
@@ -75,7 +76,7 @@ async def test_a_window_of_pieces_enters_the_inbox_in_batches() -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(driver.run, ports)
         driver.set_paused(still=True)
-        driver._perform([*reads, push, ReleaseBlob(cid, evicts=True)])
+        driver.effects.perform([*reads, push, ReleaseBlob(cid, evicts=True)])
         await until(lambda: bool(driver.unhandled))
         first = [each.packet for each in (*reads[:BATCH_READS_MAX], push)]
         assert [event.packet for event in driver.unhandled] == first
@@ -99,7 +100,7 @@ async def committed(*performed: list[Effect]) -> list[bytes | None]:
         await nursery.start(driver.run, ports_of(stub))
         stub.gate = trio.Event()
         for effects in performed:
-            driver._perform(effects)
+            driver.effects.perform(effects)
         stub.gate.set()
         await until(lambda: any((last.key, last.value) in rows for rows in stub.commits))
         await trio.testing.wait_all_tasks_blocked()
@@ -114,9 +115,9 @@ async def test_a_read_sees_the_rows_that_wait_for_a_blocked_store() -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(driver.run, ports_of(stub))
         stub.gate = trio.Event()
-        driver._perform([Persist("a", b"1"), Persist("b", b"1")])
+        driver.effects.perform([Persist("a", b"1"), Persist("b", b"1")])
         await trio.testing.wait_all_tasks_blocked()
-        driver._perform([Persist("b", b"2")])
+        driver.effects.perform([Persist("b", b"2")])
         read = await driver.read_rows(("a", "b", "c"))
         assert read.rows == (("a", b"1"), ("b", b"2"), ("c", None))
         nursery.cancel_scope.cancel()
@@ -127,8 +128,11 @@ async def test_a_read_of_a_damaged_database_is_answered_and_ends_no_daemon(monke
         raise MeshError("store-failed", "the database is malformed")
 
     driver = new_driver()
-    monkeypatch.setattr(driver, "read_rows", fail)
-    await driver._read_for_node(("job/a",))
+    stub = Stub()
+    monkeypatch.setattr(stub, "read", fail)
+    async with trio.open_nursery() as nursery:
+        driver.effects.attach(ports_of(stub), nursery)
+        driver.effects.perform([ReadRows(("job/a",))])
     assert RowsRead((("job/a", b""),)) in driver.unhandled
 
 
@@ -164,7 +168,7 @@ async def test_a_release_that_waits_for_a_commit_yields_to_a_later_claim(is_want
             await until(lambda: owner_counts(driver.node).get(cid) and not driver._inbox)
         stub.gate.set()
         await driver.submit(BootstrapAddressChanged(NodeId("friend"), "", False))
-        driver._perform([ReleaseBlob(last := ports.blobs.hold(b"last in the disk's queue"))])
+        driver.effects.perform([ReleaseBlob(last := ports.blobs.hold(b"last in the disk's queue"))])
         await until(lambda: ports.blobs.size(last) is None)
         assert (ports.blobs.size(cid) is not None) == is_wanted_again
         nursery.cancel_scope.cancel()

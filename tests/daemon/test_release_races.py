@@ -39,7 +39,7 @@ class Race:
             return function(*arguments)
 
     async def release(self) -> None:
-        self.driver._perform([ReleaseBlob(CID)])
+        self.driver.effects.perform([ReleaseBlob(CID)])
         await wait_all_tasks_blocked()
 
     async def check_kept_until_released(self) -> None:
@@ -57,7 +57,7 @@ class Race:
 async def race(tmp_path, monkeypatch, nursery) -> Race:
     """Return a paused driver whose store has `DATA` in its buffer."""
     race = Race(tmp_path)
-    monkeypatch.setattr("meshd.daemon.driver.run_in_thread", race.run_on_disk)
+    monkeypatch.setattr("meshd.daemon.commit_queue.run_in_thread", race.run_on_disk)
     monkeypatch.setattr("meshd.daemon.blob_disk.run_in_thread", race.run_on_disk)
     stub = Stub()
     stub.gate.set()
@@ -92,14 +92,14 @@ async def test_a_release_yields_to_an_upload_during_its_batch(race, store, was_d
 
 
 async def test_a_release_yields_to_a_write_in_its_batch(race) -> None:
-    race.driver._perform([WriteBlob(CID, 0, DATA, len(DATA)), ReleaseBlob(CID)])
+    race.driver.effects.perform([WriteBlob(CID, 0, DATA, len(DATA)), ReleaseBlob(CID)])
     await race.check_kept_until_released()
 
 
 async def test_a_release_yields_to_an_output_that_is_not_posted_yet(race) -> None:
     async def store_output(finished):
         await trio.to_thread.run_sync(race.blobs.put, DATA)
-        race.driver._perform([ReleaseBlob(other)])
+        race.driver.effects.perform([ReleaseBlob(other)])
         await race.release()
         assert not race.blobs.is_pinned(other)
         return replace(finished, output=CID)

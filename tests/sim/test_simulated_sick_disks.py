@@ -8,6 +8,7 @@ import pytest
 
 from meshd.core import OpenBlob, Persist, ReadBlob, StoreChanged, WriteBlob
 from meshd.daemon import driver
+from meshd.daemon.commit_queue import RETRY_COMMIT_S
 from protocols.types import SECOND
 from sim import Simulation
 from sim.engine.sick_disk import RETRY_COMMIT_NS, STORE_TIMEOUT_NS, SickDisk
@@ -45,7 +46,7 @@ class Bench:
 
 
 def test_the_delays_are_those_of_a_daemon():
-    assert RETRY_COMMIT_NS / SECOND == driver.RETRY_COMMIT_S
+    assert RETRY_COMMIT_NS / SECOND == RETRY_COMMIT_S
     assert STORE_TIMEOUT_NS / SECOND == driver.STORE_TIMEOUT_S
 
 
