@@ -111,9 +111,6 @@ class SunlightProfile:
 ALWAYS_SUNLIT = SunlightProfile((), (1.0,))
 """The sunlight profile of a site that is never in shadow."""
 
-NEVER_SUNLIT = SunlightProfile((), (0.0,))
-"""The sunlight profile of a site that is always in shadow."""
-
 
 @dataclass(frozen=True, slots=True)
 class SimulatedSun:

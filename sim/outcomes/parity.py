@@ -50,14 +50,6 @@ class ParityResult(msgspec.Struct):
     """Number of the compared paths that differ, but are equally short."""
 
     @property
-    def packets_apart_ns(self) -> Duration:
-        return max(map(abs, self.packets_ns), default=0)
-
-    @property
-    def jobs_apart_ns(self) -> Duration:
-        return max(map(abs, self.jobs_ns), default=0)
-
-    @property
     def hop_apart_ns(self) -> Duration:
         """The median over all packets of the absolute per-hop latency difference."""
         return percentile(sorted(map(abs, self.hops_ns)), 50)

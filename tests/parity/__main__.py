@@ -11,7 +11,7 @@ from rich.table import Table
 from protocols.types import MICROSECOND, MILLISECOND
 from sim.outcomes.parity import compare_outcomes
 from tests.parity.scenes import scene
-from tests.parity.two_drivers import both
+from tests.parity.two_drivers import both, largest_gap_ns
 
 
 def main(first: int = 0, last: int = 49) -> None:
@@ -29,8 +29,8 @@ def main(first: int = 0, last: int = 49) -> None:
             ("cabled" if scenario.cables else "planned") + (", a death" if seed % 3 == 0 else ""),
             str(found.decisions),
             "\n".join([str(len(found.differences)), *found.differences]),
-            f"{found.packets_apart_ns / MICROSECOND:.1f} us",
-            f"{found.jobs_apart_ns / MILLISECOND:.3f} ms",
+            f"{largest_gap_ns(found.packets_ns) / MICROSECOND:.1f} us",
+            f"{largest_gap_ns(found.jobs_ns) / MILLISECOND:.3f} ms",
             f"{time.process_time() - began:.1f} s",
         )
     console = Console()

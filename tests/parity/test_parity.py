@@ -21,7 +21,7 @@ from sim.scenario.actions import Action, Send, Submit
 from sim.scenario.schema import Cable, Scenario
 from sim.scenario.topology import build_topology
 from tests.parity.scenes import scene
-from tests.parity.two_drivers import both
+from tests.parity.two_drivers import both, largest_gap_ns
 
 pytestmark = pytest.mark.long
 
@@ -56,12 +56,12 @@ def test_heap_and_full_drivers_decide_alike(seed: int) -> None:
     assert found.decisions > 40
     deaths = seed % 3 == 0
     allowed = DIAL_TIMEOUT_NS + RETURN_NS if deaths else PACKETS_APART_NS
-    assert found.packets_apart_ns <= allowed
+    assert largest_gap_ns(found.packets_ns) <= allowed
     steps = [step.what for job in outcomes[0].jobs for step in job.steps]
     # Who found no candidate looks again each second: a link that comes up within a microsecond of
     # such a look (seed 48) is seen by it, or by the next.
     look = PLACEMENT_BACKOFF.first_ns if "starved" in steps else 0
-    assert found.jobs_apart_ns <= (JOBS_APART_NS + look if deaths else ROUND_NS)
+    assert largest_gap_ns(found.jobs_ns) <= (JOBS_APART_NS + look if deaths else ROUND_NS)
 
 
 CITIES = ("London", "Sydney", "New York")
@@ -92,8 +92,8 @@ def test_they_decide_alike_over_69_sites_of_a_real_sky() -> None:
     assert found.differences == []
     assert all(len(packet.path) > 2 for packet in one.packets)
     assert one.jobs[0].status == "completed"
-    assert found.packets_apart_ns < MICROSECOND
-    assert found.jobs_apart_ns < MILLISECOND
+    assert largest_gap_ns(found.packets_ns) < MICROSECOND
+    assert largest_gap_ns(found.jobs_ns) < MILLISECOND
 
 
 LIGHT_MS = 50

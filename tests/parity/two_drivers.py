@@ -29,3 +29,8 @@ def carried(carry: Callable[..., Outcome], scenario: Scenario, seed: int) -> Out
         return await ScenarioRunner(scenario, setting, mesh).run_to_end()
 
     return carry(scenario, setting, seed, body)
+
+
+def largest_gap_ns(differences_ns: list[int]) -> int:
+    """Return the largest of the drivers' time differences, whatever its sign, or 0 if none."""
+    return max(map(abs, differences_ns), default=0)

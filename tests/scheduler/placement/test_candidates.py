@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SunlightProfile
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile
 from meshd.scheduler.placement.candidates import (
     Candidate,
     CandidateCache,
@@ -17,6 +17,7 @@ from meshd.scheduler.placement.candidates import (
 )
 from protocols.record import Power
 from protocols.types import SECOND, NodeId
+from tests.scheduler.power.shadow import NEVER_SUNLIT
 
 NAMES = [NodeId(f"n{number}") for number in range(12)]
 """The node ids from which generated candidates are sampled."""

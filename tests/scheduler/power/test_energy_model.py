@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from scipy.integrate import solve_ivp
 
-from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, SimulatedSun
 from meshd.scheduler.power.energy_model import (
     PowerLoad,
     PowerState,
@@ -27,6 +27,7 @@ from meshd.scheduler.power.spacecraft import (
 )
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND
+from tests.scheduler.power.shadow import NEVER_SUNLIT
 
 crafts = st.sampled_from(list(SPACECRAFT.values()))
 AI1 = SPACECRAFT["ai1"]

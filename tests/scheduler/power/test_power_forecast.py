@@ -6,12 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from meshd.orbits.sunlight import NEVER_SUNLIT, SimulatedSun, Sunlight
+from meshd.orbits.sunlight import SimulatedSun, Sunlight
 from meshd.scheduler.power.forecast import UNFORESEEN_NS, report_of, step_at
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions, Spacecraft
 from protocols.bounds import POWER_STEPS_MAX
 from protocols.types import HOUR, MINUTE, SECOND
+from tests.scheduler.power.shadow import NEVER_SUNLIT
 
 NIGHTS = SimulatedSun(95 * MINUTE, 36 * MINUTE)
 """The sunlight of a low orbit, which begins with an eclipse of 36 minutes."""

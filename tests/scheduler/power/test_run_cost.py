@@ -7,13 +7,13 @@ import pytest
 
 from meshd.orbits.sunlight import (
     ALWAYS_SUNLIT,
-    NEVER_SUNLIT,
     SunlightProfile,
     SunlightProfiles,
 )
 from meshd.scheduler.power.run_cost import soft_costs_ns
 from protocols.record import Power
 from protocols.types import SECOND
+from tests.scheduler.power.shadow import NEVER_SUNLIT
 
 RUN = (0, 10 * SECOND)
 """The start and end times of a ten-second run."""

@@ -6,10 +6,11 @@ import random
 
 import pytest
 
-from meshd.orbits.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
+from meshd.orbits.sunlight import ALWAYS_SUNLIT, SimulatedSun
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.types import HOUR, MINUTE, SECOND
+from tests.scheduler.power.shadow import NEVER_SUNLIT
 
 BENCH = SPACECRAFT["bench"]
 """The test bench spacecraft, whose battery drains within seconds."""
