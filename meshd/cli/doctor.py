@@ -35,6 +35,7 @@ from meshd.host.adapters.terminal import print_json, print_line
 from meshd.host.config import Config, load_config
 from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.errors import MeshError
+from protocols.features import OLDEST_PEER_RELEASE
 from protocols.types import SECOND
 
 FREE_BYTES_MIN = 256 << 20
@@ -197,23 +198,23 @@ def _daemon(client: Client) -> Iterator[Finding]:
         return
     yield Finding("daemon", "ok", f"{status['name']} is up, process {status['pid']}")
     yield _trust(status["trust"])
-    if "sandbox" in status:  # Releases up to 0.2.0 have none.
-        yield from _sandbox(client, status)
-    yield from _runtimes(status.get("kinds", RUNTIME_PACKAGES))
-    yield from _packages(status.get("missing_packages", ()))  # Releases up to 0.8.0 lack none.
+    yield from _sandbox(client, status)
+    yield from _runtimes(status["kinds"])
+    yield from _packages(status["missing_packages"])
     yield from _links(status)
+    yield from _releases(status)
     yield _encryption(status)
     yield from _drains(status)
     yield from _models(client)
     yield from _problems(status)
-    for group in status.get("node_problems", ()):  # Releases up to 0.4.0 know only their own.
+    for group in status["node_problems"]:
         first = group["first"]
         yield Finding(first["code"], "warning", describe_group(group), first["advice"])
 
 
 def _problems(status: dict[str, Any]) -> Iterator[Finding]:
     """Check a daemon's own problems, its clock, its elements and its stores."""
-    problems = status.get("problems", ())  # Release 0.1.0 does not report problems.
+    problems = status["problems"]
     for each in problems:
         mild = each["code"] in MILD_PROBLEMS
         yield Finding(
@@ -222,7 +223,7 @@ def _problems(status: dict[str, Any]) -> Iterator[Finding]:
     ahead = status["clock_ahead_s"]
     explained = any(problem["code"] in ("clock-mismatch", "clock-error") for problem in problems)
     if ahead is not None and round(abs(ahead)) > CLOCK_FAILURE_S:  # A neighbour may be to blame.
-        groups = status.get("node_problems", ())
+        groups = status["node_problems"]
         explained |= any(group["first"]["code"] == "clock-wrong" for group in groups)
     if ahead is not None and abs(ahead) > CLOCK_WARNING_S and not explained:
         state: Literal["failed", "warning"] = (
@@ -236,12 +237,6 @@ def _problems(status: dict[str, Any]) -> Iterator[Finding]:
     held = status["held_packets"]
     if held:
         yield Finding("custody", "ok", f"{held} packets wait for a contact or an acknowledgement")
-    used = status["blob_bytes"]
-    most = status["blob_bytes_max"]
-    # A later release reports what eviction cannot free. Its cache may well fill the store.
-    if used > 0.9 * most and "node_problems" not in status:
-        found = f"{used / 1e6:.0f} of {most / 1e6:.0f} MB of blobs"
-        yield Finding("blobs", "warning", found, "raise --blobs-max-mb, or finish jobs")
 
 
 def _sandbox(client: Client, status: dict[str, Any]) -> Iterator[Finding]:
@@ -256,7 +251,7 @@ def _sandbox(client: Client, status: dict[str, Any]) -> Iterator[Finding]:
     allows_commands = config.allow_command or "command" in status.get("kinds", ())
     state, advice = judge_sandbox(sandbox, allows_commands=allows_commands)
     yield Finding("sandbox", state, describe_sandbox(sandbox), advice)
-    if allows_commands and "image_obstacle" in sandbox:  # Releases up to 0.3.0 run no images.
+    if allows_commands and "image_obstacle" in sandbox:
         yield _images(sandbox["image_obstacle"])
 
 
@@ -289,18 +284,21 @@ def _trust(trust: dict[str, Any]) -> Finding:
         advice = "for experiments only; meshd up --trust operator.toml closes the mesh"
         return Finding("trust", "warning", "OPEN MODE: any node is trusted", advice)
     certificate = trust["certificate"]
-    is_listed = certificate["serial"] in trust["revoked"].get(certificate["operator"], ())
-    if certificate.get("revoked", is_listed):  # Release 0.6.0 lacks the key.
+    if certificate["revoked"]:
         advice = "ask the operator for a new certificate"
         return Finding("trust", "failed", "this node's certificate is revoked", advice)
     return Finding("trust", "ok", f"certified until {certificate['not_after']}")
 
 
+def _releases(status: dict[str, Any]) -> Iterator[Finding]:
+    if names := status.get("too_old_nodes"):  # A daemon of release 0.9.0 lacks the key.
+        found = f"these nodes are older than {OLDEST_PEER_RELEASE}, and get no work"
+        advice = "they must be upgraded; until then they only link and relay"
+        yield Finding("releases", "warning", f"{found}: {some_names(names)}", advice)
+
+
 def _encryption(status: dict[str, Any]) -> Finding:
-    names = status.get("unencrypted_nodes")
-    if names is None:  # Releases up to 0.3.0 do not encrypt.
-        found = "this daemon's release does not encrypt payloads, so relays can read them"
-        return Finding("encryption", "warning", found, "upgrade it")
+    names = status["unencrypted_nodes"]
     if not names:
         return Finding("encryption", "ok", "every known node encrypts payloads end to end")
     listed = some_names(names)
@@ -313,8 +311,8 @@ def _encryption(status: dict[str, Any]) -> Finding:
 
 
 def _drains(status: dict[str, Any]) -> Iterator[Finding]:
-    others = list(status.get("drained_nodes", ()))  # Releases up to 0.2.0 do not report drains.
-    if status.get("drained"):
+    others = list(status["drained_nodes"])
+    if status["drained"]:
         found = "this node is drained: it takes no work and relays no packets"
         yield Finding("drain", "warning", found, "meshd undrain ends that")
         with suppress(ValueError):
@@ -328,7 +326,7 @@ def _models(client: Client) -> Iterator[Finding]:
     """Check the models that this daemon controls."""
     try:
         models = client.get("/v1/served")
-    except MeshError:  # Release 0.1.0 serves no models.
+    except MeshError:
         return
     for model in models:
         name = model["name"]

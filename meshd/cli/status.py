@@ -317,7 +317,8 @@ def _link_state(row: dict[str, Any]) -> str:
 def nodes(home: Home = None, json: Json = False) -> None:
     """List all nodes of the mesh with their state and load.
 
-    A node is marked as unencrypted if relays can read the payloads that it sends and receives.
+    A node that must be upgraded runs a release that is too old to get work, but it still relays.
+    A node is marked as unencrypted if it cannot encrypt payloads.
     It is marked as behind if it lacks a published version of the sky. Its problems are listed with
     the age of their report, and `meshd doctor` explains them.
 
@@ -330,6 +331,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
             format_state(row)
             + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else "")
             + ("" if row.get("encrypts", True) else ", unencrypted")
+            + (", must be upgraded" if row.get("too_old") else "")
             + (", behind" if row.get("behind") else "")
         ),
         "PROBLEMS": _problem_codes,

@@ -42,7 +42,6 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sky.versions import SkyVersion
 from meshd.routing.outages import FOREVER
 from meshd.routing.retirements import retirements_in
-from protocols import abilities
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.types import NodeId
 
@@ -190,13 +189,9 @@ class HeldVersions:
         return sorted(rows, key=lambda row: (row.at, row.number))
 
     def warnings(self) -> list[str]:
-        """Return warnings of versions that are set aside, or that some member cannot follow."""
+        """Return warnings of versions that are set aside."""
         source = self._context.plan_source
-        found = source.updates.warnings(self._context.clock.now()) if source else []
-        if older := older_members(self._context) if self._held else "":
-            ignored = "the sky has versions that nodes before release 0.5.0 ignore"
-            found.append(f"{ignored}: upgrade {older}")
-        return found
+        return source.updates.warnings(self._context.clock.now()) if source else []
 
     def _name(self, author: str) -> str:
         operators = self._context.node.config.trust.operators
@@ -207,17 +202,6 @@ class HeldVersions:
 def _noun(change: PlainChange) -> str:
     is_cancelled = isinstance(change, BookingChange) and not change.is_booked
     return "cancellation" if is_cancelled else _KINDS[type(change)]
-
-
-def older_members(context: DaemonContext) -> str:
-    """Return the names of the members whose release has no versions of the sky, or ""."""
-    node = context.node
-    names = sorted(
-        context.names.name_of(member)
-        for member in node.router.directory.lacking(abilities.SKY_VERSIONS)
-        if node.membership.verdict(member) != "left"
-    )
-    return ", ".join(names)
 
 
 def own_site(sky: Sky, place: str, home: Path) -> str:

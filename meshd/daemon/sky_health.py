@@ -80,10 +80,7 @@ def _late_nodes(context: DaemonContext, now: Instant) -> Iterator[Problem]:
         f"the first version that they lack is {first.number}, which "
         f"{'took' if first.at <= now else 'takes'} effect at {format_time(first.at)}"
     )
-    advice = (
-        "each fetches what it lacks at its next contact (see meshd links NODE), unless it runs "
-        "release 0.4.0 or earlier and must be upgraded"
-    )
+    advice = "each fetches what it lacks at its next contact (see meshd links NODE)"
     yield Problem("sky-behind", message, advice)
 
 

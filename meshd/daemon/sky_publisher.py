@@ -1,9 +1,9 @@
 """Publishes and withdraws versions of the sky, as this node or for an operator who signs them.
 
-Beside nodes of 0.4.0, and for an author beyond the mesh's limits, new elements of known satellites
-travel as single `Orbit` records instead, and every other change is refused. So do elements that an
-operator publishes too late for a version. A satellite's own elements prefer that form, because any
-number of satellites can publish such records at once.
+For an author beyond the mesh's limits, new elements of known satellites travel as single `Orbit`
+records instead, and every other change is refused. So do elements that an operator publishes too
+late for a version. A satellite's own elements prefer that form, because any number of satellites
+can publish such records at once.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from meshd.daemon.api.schema import (
     VersionEffects,
 )
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.held_versions import HeldVersions, older_members
+from meshd.daemon.held_versions import HeldVersions
 from meshd.daemon.planner import PlanSource, check_plan
 from meshd.network.sky.authority import may_change
 from meshd.orbits.contacts.kept_lasers import laser_changes
@@ -86,7 +86,7 @@ class SkyPublisher:
         Raises:
             InputError: If the time, the options or the files are invalid.
             NotFound: "no-plan" if this daemon has no constellation, or "unknown-version".
-            MeshError: "not-entitled", or "older-nodes" if some member could not follow the change.
+            MeshError: "not-entitled" if the author may not make the change.
         """
         _check_options(request)
         async with self._lock:
@@ -214,9 +214,6 @@ class SkyPublisher:
                 "up, or add --force to continue from the daemon's"
             )
             return MeshError("sky-behind", reason)
-        if older := older_members(self._context):
-            reason = f"nodes before release 0.5.0 follow no versions of the sky: upgrade {older}"
-            return MeshError("older-nodes", reason)
         manifest = SkyManifest(made.versions, self._certificate(request))
         try:
             now = self._context.clock.now()
@@ -330,7 +327,7 @@ def answer_of(at: Instant, taken: int, refused: Sequence[RejectedEntry]) -> Elem
 
 
 def _is_plain(request: ElementsRequest) -> bool:
-    """Return whether a request has nothing but files of orbits, as in release 0.4.0."""
+    """Return whether a request has nothing but files of orbits."""
     return not (request.add or request.complete or request.force or _has_ground_changes(request))
 
 

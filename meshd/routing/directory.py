@@ -15,12 +15,15 @@ from meshd.orbits.geometry import Geometry
 from meshd.routing.node_index import LayeredMap, recency
 from meshd.routing.node_sites import NodeSites
 from protocols.abilities import Ability
-from protocols.features import OLDEST_PEER, SICK, commit_s_in
+from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE, SICK, commit_s_in
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget, budget_in
 from protocols.types import SECOND, Duration, Instant, NodeId
+
+RUNS_TOO_OLD_RELEASE = f"runs a release older than {OLDEST_PEER_RELEASE}"
+"""The words that follow the name of a node in a message, if `Directory.is_too_old` holds."""
 
 
 class Directory:

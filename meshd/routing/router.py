@@ -62,7 +62,6 @@ from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.table import TableRequest
 from meshd.routing.tolerances import Tolerance
-from protocols import abilities
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -501,8 +500,8 @@ class Router(ABC):
         return address
 
     def takes_notices(self, packet: Packet) -> bool:
-        """Return whether a packet's source is known to understand `Backlog` notices."""
-        return self.directory.supports(packet.source, abilities.BACKLOG_NOTICES)
+        """Return whether a packet's source is known, and so gets `Backlog` notices."""
+        return self.directory.knows(packet.source)
 
     @property
     def is_transit(self) -> bool:

@@ -144,7 +144,7 @@ def test_inputs_that_no_node_has_measured_are_unknown_and_not_zero() -> None:
     traffic = traffic_of(world, "London", replace(view, rows=rows))
     words = describe_traffic(msgspec.to_builtins(traffic))
     assert words.startswith("unknown up, 6.0 MB down, ")
-    assert words.endswith("; unknown: the inputs of 6 shards on earlier releases")
+    assert words.endswith("; unknown: the inputs of 6 shards on unknown or outdated nodes")
 
 
 def test_a_mesh_without_a_constellation_gets_one_total() -> None:

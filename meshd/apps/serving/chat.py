@@ -40,8 +40,8 @@ from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import model_worker_with
 from meshd.base.waits import Backoff
 from meshd.host.adapters.timeouts import real_now
-from protocols import abilities
 from protocols.errors import InputError, MeshError
+from protocols.features import OLDEST_PEER_RELEASE
 from protocols.serve import MODEL_STAGES_MAX, CacheMiss, DropCache, Rejected, SampledToken, Step
 from protocols.types import MILLISECOND, SECOND, Cid, Duration, NodeId
 
@@ -392,8 +392,8 @@ class _Answer:
         parameters = self._question.sampling
         key = self._question.cache_key
         prefixes = self._shared.prefixes
-        # A stage of release 0.2.0 has no prefixes, and would not count the request in its quota.
-        prefix = None if self._old_nodes() else prefixes.find(key, prompt)
+        # An unknown stage may have no prefixes, and would not count the request in its quota.
+        prefix = None if self._unknown_nodes() else prefixes.find(key, prompt)
         generation = Generation(self._model, number, client.context.me, prompt, parameters, prefix)
         self._generation = generation
         try:
@@ -524,18 +524,18 @@ class _Answer:
         self._must_retry = False
         self._post(steps())
 
-    def _old_nodes(self) -> set[NodeId]:
-        """Return the nodes of the model's replicas that are not known to run 0.3.0 or later."""
+    def _unknown_nodes(self) -> set[NodeId]:
+        """Return the nodes of the model's replicas that are unknown or too old."""
         assert self._client.directory is not None
-        supports = self._client.context.node.router.directory.supports
+        knows = self._client.context.node.router.directory.knows
         nodes = set[NodeId]().union(*replica_nodes(self._client.directory))
-        return {node for node in nodes if not supports(node, abilities.NEWER_MODELS)}
+        return {node for node in nodes if not knows(node)}
 
     def _unsuitable_nodes(self) -> set[NodeId]:
-        """Return the nodes whose release would ignore a part of the request.
+        """Return the nodes that are not known to honour every part of the request.
 
         Raises:
-            InputError: "node-too-old" if some stage has no replica on another node.
+            InputError: "node-too-old" if some stage has replicas only on nodes that are too old.
         """
         client = self._client
         assert client.directory is not None
@@ -544,19 +544,14 @@ class _Answer:
         needs += ["tools"] * bool(rules.tools) + ["response_format"] * (rules.schema is not None)
         if not needs:
             return set()
-        old = self._old_nodes()
-        known = {node for node in old if node in client.context.node.router.directory.members}
+        directory = client.context.node.router.directory
         for nodes in replica_nodes(client.directory):
-            if nodes and nodes <= known:
-                names = ", ".join(sorted(map(client.context.names.name_of, nodes)))
+            if nodes and all(map(directory.is_too_old, nodes)):
+                names = ", ".join(sorted(map(directory.name_of, nodes)))
                 message = f"{' and '.join(needs)} cannot be used, because {client.name} runs on a "
-                message += f"release before 0.3.0 at {names}; upgrade there, or serve the model on "
-                message += "newer nodes with --on"
-                if any(name in self._question.unset for name in needs):
-                    message += "; to do without the model's defaults, set top_k to 0 and "
-                    message += "repetition_penalty to 1"
+                message += f"release before {OLDEST_PEER_RELEASE} at {names}; upgrade there"
                 raise InputError("node-too-old", message)
-        return old
+        return self._unknown_nodes()
 
     def _post(self, steps: list[Step]) -> None:
         for step in steps:

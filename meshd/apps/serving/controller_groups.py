@@ -33,7 +33,6 @@ from meshd.daemon.saved_files import SavedFile
 from meshd.host.adapters.timeouts import real_now
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.placement.succession import Place
-from protocols import abilities
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
@@ -183,8 +182,8 @@ class ControllerGroups:
         return [(node, replace(state, reason=tombstone.reason)) for node, state in states]
 
     def can_take_tombstones(self, node: NodeId) -> bool:
-        """Return whether a node is known to understand `ControlState`."""
-        return self._context.node.router.directory.supports(node, abilities.MODEL_CONTROL)
+        """Return whether a node is known, and so is sent a `ControlState`."""
+        return self._context.node.router.directory.knows(node)
 
     def _is_origin_revoked(self, group: ControllerGroup) -> bool:
         """Return whether a model's origin is revoked, and keep track of its certificate.
@@ -295,9 +294,7 @@ class _MeshView:
         return running.deployment.spec.id == self.deployment.spec.id
 
     def can_stand_by(self, node: NodeId) -> bool:
-        if not (self.coverage_reader.is_able(node) and self._rules.may_control(node)):
-            return False
-        return self.context.node.router.directory.supports(node, abilities.MODEL_CONTROL)
+        return self.coverage_reader.is_able(node) and not self._rules.permanent_refusal(node)
 
     def candidates(self) -> Iterator[NodeId]:
         """Yield the nodes of the replicas, which have the blobs, and then the nearest nodes.

@@ -35,6 +35,7 @@ from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region import RegionQuery
+from meshd.routing.directory import RUNS_TOO_OLD_RELEASE
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
@@ -184,7 +185,7 @@ class ModelControllers:
         nodes = () if request.over else tuple(map(self._context.names.find, request.on))
         counts = request.replicas, max(request.replicas, request.replicas_max)
         places = self.places(request)
-        deployment = Deployment(spec, now, places, nodes, *counts, request.avoids_old_nodes)
+        deployment = Deployment(spec, now, places, nodes, *counts)
         if (constraints := self._constraints(request)) != ModelConstraints():
             deployment = replace(deployment, constraints=constraints)
         self._save([*(group.deployment for group in self.groups.own()), deployment])
@@ -197,7 +198,7 @@ class ModelControllers:
         Raises:
             InputError: "bad-service" if the name or the placement is invalid.
             MeshError: "service-exists" if the name is taken, "services-full" if this daemon already
-                serves `MODELS_MAX` models, "node-too-old" if a named node lacks streams,
+                serves `MODELS_MAX` models, "node-too-old" if a named node is too old,
                 "no-candidates" if no node meets the constraints, or "revoked" if this node's
                 certificate is.
             NotFound: "unknown-node" or "unknown-operator" if the request names an unknown one.
@@ -223,8 +224,11 @@ class ModelControllers:
         if len(self.kept) >= MODELS_MAX:
             raise MeshError("services-full", f"this daemon already serves {MODELS_MAX} models")
         self.places(request)
-        for node in request.on:
-            self._messenger.streams.check_node(context.names.find(node))
+        for node in map(context.names.find, request.on):
+            if context.node.router.directory.is_too_old(node):
+                message = f"{context.names.name_of(node)} {RUNS_TOO_OLD_RELEASE}"
+                raise MeshError("node-too-old", f"{message}; upgrade it, or leave it out")
+            self._messenger.streams.check_node(node)
         self._check_hosts(request)
 
     def _constraints(self, request: ServeRequest) -> ModelConstraints:

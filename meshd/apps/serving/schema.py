@@ -75,9 +75,7 @@ class ServeRequest(Request, frozen=True):
     replicas_max: Replicas = 4
     """Maximum number of replicas to which each place scales up under load."""
     avoids_old_nodes: bool = False
-    """Whether nodes before release 0.3.0 host replicas only if no other node can, because the
-    model's sampling defaults need a newer one.
-    """
+    """Has no effect, because a node that is too old never hosts a replica."""
     labels: Annotated[list[Name], Meta(max_length=32)] = msgspec.field(default_factory=list)
     """The labels that a node must all have in order to host a replica."""
     operator: Name = ""
@@ -220,7 +218,7 @@ class ServedModel(msgspec.Struct):
     """The latest 256 changes of serving node, oldest first."""
     report: ControllerReport | None = None
     """The controller's answer, if the request has `ask` and the status is `elsewhere`. It is null
-    if that node did not answer in time, or runs release 0.4.0 or earlier.
+    if that node did not answer in time, or is unknown or too old.
     """
     warnings: list[str] = []
     """Human-readable warnings. Only the answer to a request to serve the model has any."""

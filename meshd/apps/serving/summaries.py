@@ -12,7 +12,6 @@ from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_names import PublishedModel
 from meshd.apps.serving.schema import ControllerReport, ServedModel
 from meshd.daemon.context import DaemonContext
-from protocols import abilities
 from protocols.bounds import TEXT_MAX
 from protocols.serve import ASSIGNMENTS_MAX, Directory, Locate, ModelSummary, Usage
 from protocols.types import NodeId
@@ -46,11 +45,9 @@ class Summaries:
     async def ask(self, model: PublishedModel) -> ControllerReport | None:
         """Return the report of a model's controller, or None if none comes within `ANSWER_S`.
 
-        A controller of release 0.4.0 or earlier has no summaries, and is not asked.
+        A controller that is unknown or too old is not asked.
         """
-        if not self._context.node.router.directory.supports(
-            model.controller, abilities.MODEL_SUMMARIES
-        ):
+        if not self._context.node.router.directory.knows(model.controller):
             return None
         sender, receiver = trio.open_memory_channel[ModelSummary](1)
         self._waiting[sender] = model

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 
 from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
-from meshd.daemon.applications.opening_log import OPENINGS_FILE, OpeningLog
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.timeouts import real_now
 from meshd.network.forwarding.batching import SMALL_BYTES
@@ -50,10 +49,7 @@ FROM_ONE_MAX = 256
 """Maximum number of open streams of each service between this daemon and any one other node."""
 
 UDP_SENDERS_MAX = 224
-"""Number of UDP streams with one node at which opening another evicts an old one.
-
-Release 0.2.0 counts all services towards `FROM_ONE_MAX`, so this leaves room for TCP there.
-"""
+"""Number of UDP streams with one node at which opening another evicts an old one."""
 
 TUNNELS = ("tcp", "udp")
 """The services whose streams are tunnels."""
@@ -263,7 +259,6 @@ class MeshStreams:
         self._stopping: MeshError | None = None
         """The error with which tunnels are refused once the daemon is stopping."""
         self._admission = Admission(context.laboratory.random_id(), round(started_s * SECOND))
-        self._log = OpeningLog(context.home / OPENINGS_FILE)
         self._tickets: dict[NodeId, tuple[int, Instant | None]] = {}
         """The latest ticket from each node, with the issue time of the node's presence by then."""
         self._avoided: dict[NodeId, tuple[float, Links]] = {}
@@ -316,7 +311,7 @@ class MeshStreams:
     async def watch_departures(self) -> None:
         """Reset the tunnels to each node that leaves the mesh, until cancelled.
 
-        The node resets them itself, but those packets may be lost, and release 0.2.0 sends none.
+        The node resets them itself, but those packets may be lost.
         Tunnels to a node that is declared dead stay open, since it may only be cut off.
         """
         with self._context.driver.subscribe(
@@ -451,8 +446,7 @@ class MeshStreams:
         assert first.target is not None
         self._admission.on_admitted(node, first.stream, real_now())
         stream = self._add(node, Connection(first.stream, None, real_now()), first.target)
-        is_logged = first.ticket is None and first.target.service != "udp"
-        self._nursery.start_soon(self._serve, stream, is_logged)
+        self._nursery.start_soon(self._serve, stream)
         return stream
 
     def _refusal(self, node: NodeId, first: Segment | Datagram) -> Reset | Retry | None:
@@ -460,9 +454,13 @@ class MeshStreams:
         admission = self._admission
         if (final_reset := admission.final_reset(node, first.stream)) is not None:
             return final_reset
-        if first.target is None or (first.ticket is None and self._log.has(node, first.stream)):
+        if first.target is None:
             return Reset(first.stream, "stream-closed", "the other daemon has restarted")
-        if first.ticket is not None and not admission.is_valid(first.ticket):
+        if first.ticket is None:  # Nothing would show whether the stream was accepted before.
+            return Reset(
+                first.stream, "node-too-old", "the stream has no ticket; upgrade its opener"
+            )
+        if not admission.is_valid(first.ticket):
             memory_ns = admission.memory_ns(real_now())
             return Retry(first.stream, first.ticket, admission.ticket, memory_ns)
         error = self._make_room(node, first.target, FROM_ONE_MAX)
@@ -479,12 +477,7 @@ class MeshStreams:
             del self._tickets[next(iter(self._tickets))]
         stream.on_retry(retry)
 
-    async def _serve(self, stream: MeshStream, is_logged: bool) -> None:
-        try:
-            if is_logged:
-                await self._log.add(stream.node, stream.connection.stream)
-        except MeshError as error:  # A tunnel may be the only way to reach a disk that is full.
-            self._context.driver.report(Note(error.code, {"message": error.message}))
+    async def _serve(self, stream: MeshStream) -> None:
         try:
             await self._accept(stream, stream.target)
         except MeshError as error:

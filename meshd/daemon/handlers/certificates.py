@@ -17,7 +17,6 @@ from meshd.daemon.api.schema.certificates import (
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.address import parse_node_id
 from meshd.orbits.sky.timescale import format_time
-from protocols import abilities
 from protocols.certificate import SignedCertificate
 from protocols.errors import MALFORMED, InputError
 from protocols.types import NodeId
@@ -55,7 +54,7 @@ class CertificatesApi:
         """Store renewed certificates, which the daemon then delivers to their nodes.
 
         Raises:
-            MeshError: "renewals-full", "node-too-old", or the code with which any node would refuse
+            MeshError: "renewals-full", or the code with which any node would refuse
                 one of the certificates. Those before it in the request are stored.
         """
         context = self._context
@@ -99,8 +98,6 @@ class CertificatesApi:
             serial=certificate.serial,
             not_after=None if ends_at is None else format_time(ends_at),
             revoked=self._trust.has_revoked(certificate),
-            renewable=self._context.node.router.directory.supports(
-                node, abilities.CERTIFICATE_RENEWAL
-            ),
+            renewable=True,
             renewal=renewal,
         )

@@ -10,7 +10,6 @@ from meshd.routing.blob_traffic import is_in_orbit, total_traffic
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.states import JobView, Phase, ShardRow
-from protocols import abilities
 from protocols.job import Traffic
 from protocols.receipt import WorkReceipt, read_receipt
 from protocols.types import Cid, NodeId
@@ -41,12 +40,12 @@ def measured_traffic(
     if not router.geometry.names:
         return JobTraffic(None, None, None, byte_hops, unknown)
     unmeasured = sum(
-        row.traffic is None and not _all_measure(router, (receipt.node, guardians[0]))
+        row.traffic is None and not all(map(router.directory.knows, (receipt.node, guardians[0])))
         for row, receipt in runs
         if receipt.input_byte_hops and not is_child(receipt.job)
     )
     if unmeasured:
-        unknown.append(f"the inputs of {counted(unmeasured, 'shard')} on earlier releases")
+        unknown.append(f"the inputs of {counted(unmeasured, 'shard')} on unknown or outdated nodes")
     results = [_result_traffic(router, view.sink, *run, size_of) for run in runs]
     if unsized := results.count(None):
         unknown.append(f"{counted(unsized, 'result')} with files that only the sink has")
@@ -57,11 +56,6 @@ def measured_traffic(
     figures = (total.up_bytes, total.down_bytes, total.laser_bytes)
     up, down, laser = (None if unknown and not figure else figure for figure in figures)
     return JobTraffic(up, down, laser, byte_hops, unknown)
-
-
-def _all_measure(router: Router, nodes: Sequence[NodeId]) -> bool:
-    """Return whether all of these nodes are known to run a release that measures traffic."""
-    return all(router.directory.supports(node, abilities.TRAFFIC_COUNTS) for node in nodes)
 
 
 def _result_traffic(

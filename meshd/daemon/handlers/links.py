@@ -31,7 +31,6 @@ from meshd.network.forwarding.echo import PING_PORT
 from meshd.network.forwarding.handshake import REFUSED
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Prediction
-from protocols.abilities import LINK_REMOVAL
 from protocols.errors import InputError, MeshError
 from protocols.forward import CONGESTED, PacketIds, addressed_site
 from protocols.link import SEED_FEATURE
@@ -171,8 +170,7 @@ class LinksApi:
         """Return the reason why the link to a node may return after it is removed, or None."""
         name = self._names.name_of(node)
         directory = self._node.router.directory
-        is_earlier = node in directory.members and not directory.supports(node, LINK_REMOVAL)
-        if is_earlier and node in self._node.neighbours.callers:
+        if directory.is_too_old(node) and node in self._node.neighbours.callers:
             return (
                 f"{name} runs an earlier release, and will dial again; "
                 f"run this there: meshd disconnect {self._me}"

@@ -127,6 +127,7 @@ class NodesApi:
             drained_nodes=sorted(map(self._names.name_of, drained_nodes(self._context))),
             requires_encryption=context.config.require_encryption,
             unencrypted_nodes=self._unencrypted_nodes(),
+            too_old_nodes=self._too_old_nodes(),
             stopping=self._is_stopping(),
             power=own_supply(node, now),
             nodes_behind=nodes_behind(context),
@@ -154,6 +155,12 @@ class NodesApi:
             for node, member in self._node.router.directory.members.items()
             if not can_decrypt(member.presence.features) and node not in gone
         )
+
+    def _too_old_nodes(self) -> list[str]:
+        """Return the names of the nodes that must be upgraded, unless they have left or died."""
+        directory = self._node.router.directory
+        too_old = filter(directory.is_too_old, directory.members)
+        return sorted(self._names.name_of(node) for node in too_old if not directory.is_gone(node))
 
     def _job_counts(self) -> dict[str, int]:
         """Return the number of this node's jobs that have each status."""
@@ -312,6 +319,7 @@ class NodesApi:
                     drained=member in drained,
                     operator=_operator_of(presence),
                     encrypts=can_decrypt(presence.features),
+                    too_old=node.router.directory.is_too_old(member),
                     behind=member in behind,
                     memory_mb=memory.size_mb or None,
                     memory_configured=memory.is_configured,

@@ -32,7 +32,7 @@ TOMBSTONES = "ended-models.json"
 """Name of the list of ended models, whose newer entries a restore keeps."""
 
 STREAMS = "streams.log"
-"""Name of the log of accepted streams, whose newer entries a restore keeps."""
+"""Name of a log that releases up to 0.9.0 may have left in a home. Nothing reads it."""
 
 STATE_FILES = (
     *(KEY, "config.toml", "node.cert", "operator-????????.toml", "sandboxed", "users.json"),

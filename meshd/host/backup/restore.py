@@ -52,7 +52,6 @@ from meshd.host.backup.home_files import (
     RESTORED,
     ROLLED_BACK,
     STAGING,
-    STREAMS,
     TOMBSTONES,
     matches,
 )
@@ -247,16 +246,11 @@ def _is_another_node(home: Path, node: str) -> bool:
 
 def _keep_newer(home: Path, staging: Path) -> list[str]:
     """Carry over what the home knows to have ended, and list the user's entries that it has."""
-    streams: list[bytes] = []
     tombstones: list[bytes] = []
     for folder in (staging, home):
-        with suppress(OSError):
-            streams += (folder / STREAMS).read_bytes().split()
         with suppress(OSError, *MALFORMED):
             content = (folder / TOMBSTONES).read_bytes()
             tombstones += map(bytes, msgspec.json.decode(content, type=list[msgspec.Raw]))
-    if streams:
-        write_atomically(staging / STREAMS, b"\n".join(dict.fromkeys(streams)))
     if tombstones:
         write_atomically(staging / TOMBSTONES, b"[%b]" % b",".join(dict.fromkeys(tombstones)))
     names = (path.name for path in staging.iterdir() if (home / path.name).exists())

@@ -16,7 +16,6 @@ from meshd.network.blobs.paths import WINDOW_FIRST, DeliveryRate
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates, piece_bytes_at
 from meshd.routing.router import Router
-from protocols import abilities
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 SHARED_NS = SECOND
@@ -173,9 +172,9 @@ class BlobSource:
     def fitting_window(self) -> int:
         """Return each running fetch's share of the bandwidth-delay product, in pieces.
 
-        It is 0 for a source of release 0.3.0 or earlier, which drops requests beyond `WINDOW_BASE`.
+        It is 0 for an unknown source, which is asked for no more than `WINDOW_BASE`.
         """
-        if not self._router.directory.supports(self.node, abilities.WIDE_WINDOWS):
+        if not self._router.directory.knows(self.node):
             return 0
         return self.delivery.window // max(1, len(self.running))
 

@@ -37,7 +37,6 @@ from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.network.retries import RetryQueue
 from meshd.routing.tolerances import PLACEMENT
-from protocols import abilities
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
 from protocols.features import FILES
@@ -168,8 +167,6 @@ class FileListings:
 
     def _on_presence(self, node: NodeId, presence: Presence) -> list[Effect]:
         """Follow a node that has files. Only a reply empties a list, as a presence may be old."""
-        if not abilities.FILE_LISTS.is_among(presence.features):
-            return self._forget(node)
         if self._is_following and FILES in presence.features and node != self._me:
             self._listing(node)
         return self._readmit(node)
@@ -214,8 +211,7 @@ class FileListings:
         self._is_following |= wanted.follow
         members = self._router.directory.members
         if wanted.nodes:
-            supports = self._router.directory.supports
-            nodes = {node for node in wanted.nodes if supports(node, abilities.FILE_LISTS)}
+            nodes = {node for node in wanted.nodes if node in members}
         else:
             nodes = {*filter(self._says_it_has_files, members), *self._listings}
         effects: list[Effect] = []
@@ -247,7 +243,7 @@ class FileListings:
         except ProtocolError as error:
             return [refusal(node, error)]
         if isinstance(message, ListFiles):
-            return [self._courier.send(node, self._changes_for(node, message.after, now), now)]
+            return [self._courier.send(node, self._own.changes(message.after, now), now)]
         listing = self._listings.get(node)
         if listing is None or listing.is_excluded or not isinstance(message, FileChanges):
             return []
@@ -260,17 +256,6 @@ class FileListings:
             listing.is_awaited = False
             return [Note("listings-full", {"node": node, "max": LISTED_MAX})]
         return self._on_changes(node, message, now)
-
-    def _changes_for(self, node: NodeId, after: Instant, now: Instant) -> FileChanges:
-        """Return the reply to a follower, without second copies if it would misread them.
-
-        A node without file lists never asks for one. If the follower's presence lacks them, it is
-        outdated, as after an upgrade, and the follower is treated like one without a presence.
-        """
-        supports = self._router.directory.supports
-        has_lists = supports(node, abilities.FILE_LISTS)
-        is_earlier = has_lists and not supports(node, abilities.PUBLISHED_OUTPUTS)
-        return self._own.changes(after, now, is_earlier=is_earlier)
 
     def _note_outputs(self, node: NodeId, files: Iterable[PublishedFile]) -> None:
         """Tell placement who holds the outputs of jobs, so that one copy can stand for another."""

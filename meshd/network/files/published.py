@@ -530,13 +530,8 @@ class PublishedFiles:
             if len(self._removals) > REMOVALS_MAX:
                 self._removals.popitem(last=False)
 
-    def changes(self, after: Instant, now: Instant, *, is_earlier: bool = False) -> FileChanges:
-        """Return the oldest changes later than `after`, as many as fit in one reply.
-
-        Args:
-            is_earlier: Whether the follower runs release 0.4.0, which needs the name of every
-                removed file, and would take a second copy for a file.
-        """
+    def changes(self, after: Instant, now: Instant) -> FileChanges:
+        """Return the oldest changes later than `after`, as many as fit in one reply."""
         self._stamp = max(self._stamp, self._router.steady.read(now))
         first = self._table.oldest()
         oldest = self._stamp + 1 if first is None else first.published_at
@@ -546,19 +541,17 @@ class PublishedFiles:
             for name, removal in takewhile(
                 lambda each: each[1].at > after, reversed(self._removals.items())
             )
-            if self.get(name) is None and (is_earlier or removal.published_at >= oldest)
+            if self.get(name) is None and removal.published_at >= oldest
         ]
         times = sorted([file.published_at for file in files] + [at for _, at in removals])
         is_complete = len(times) <= CHANGES_MAX
         until = self._stamp if is_complete else times[CHANGES_MAX - 1]
         self._reported = max(self._reported, until)
-        added = (file for file in files if file.published_at <= until)
-        checksum = self._table.checksum ^ (self._table.copies_checksum if is_earlier else 0)
         return FileChanges(
             after=after,
             until=until,
-            added=tuple(file for file in added if not is_earlier or file.copy != SECOND_COPY),
+            added=tuple(file for file in files if file.published_at <= until),
             removed=tuple(name for name, at in removals if at <= until),
-            checksum=checksum if is_complete else None,
-            oldest=None if is_earlier else oldest,
+            checksum=self._table.checksum if is_complete else None,
+            oldest=oldest,
         )

@@ -11,7 +11,7 @@ import msgspec
 
 from meshd.core import Persist
 from protocols.appended import shortened
-from protocols.files import SECOND_COPY, PublishedFile
+from protocols.files import PublishedFile
 from protocols.types import Instant
 
 _published_at = attrgetter("published_at")
@@ -30,8 +30,6 @@ class FileTable:
         """The files by name, in the order in which they were put."""
         self.checksum = 0
         """The XOR of the hashes of all files, which does not depend on their order."""
-        self.copies_checksum = 0
-        """The part of `checksum` that comes from second copies of the outputs of jobs."""
         self.size_bytes = 0
         self._by_time: list[PublishedFile] = []
         """The files by time of publication, among removed ones that are deleted lazily."""
@@ -84,10 +82,9 @@ class FileTable:
             self._first += 1
 
     def _toggle(self, file: PublishedFile) -> None:
-        """Add a file to the checksums or take it out, by the fields that all releases know."""
+        """Add a file to the checksum or take it out, by the fields that all releases know."""
         part = _hash(msgspec.msgpack.encode((file.name, file.cid, file.size, file.published_at)))
         self.checksum ^= part
-        self.copies_checksum ^= part if file.copy == SECOND_COPY else 0
 
 
 def _hash(value: bytes) -> int:

@@ -17,7 +17,6 @@ from meshd.routing.own_rule import OwnRule, RoutingView
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import NextHop, Router, Routing
 from meshd.routing.rule_instance import HopReport
-from protocols import abilities
 from protocols.errors import InputError
 from protocols.forward import Accepted, Packet, RoutedPacket, RuleValue, path_of, with_path
 from protocols.types import Instant, NodeId
@@ -155,7 +154,7 @@ class LearningRouter:
             self.announce_at = now + self._router.pace.stretch(interval_ns)
 
     def _takes_values(self, node: NodeId) -> bool:
-        return self._router.directory.supports(node, abilities.RULE_VALUES)
+        return self._router.directory.knows(node)
 
     def _call(self, hook: str, now: Instant, *given: object) -> tuple[bytes | None, list[Effect]]:
         """Call a hook, and return its value for a neighbour, with a note if the hook failed."""

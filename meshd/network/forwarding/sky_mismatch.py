@@ -4,9 +4,6 @@ Such a link is still a planned link. Each end says in its hello for how long its
 the link, and both keep it until both predictions have ended. A node that is behind thus accepts a
 pass that it does not know of, and catches up over it. A pass that only one end predicts is
 *unforeseen*: routes use its link as they would a standing one, for as long as it lasts.
-
-Release 0.4.0 turns every link to another sky into a standing link, and would take its end for a
-failure. A node that predicts a pass with that release therefore answers with the peer's own sky.
 """
 
 from __future__ import annotations
@@ -20,7 +17,6 @@ from meshd.network.forwarding.handshake import Neighbour
 from meshd.network.forwarding.passes import Passes
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.router import Router
-from protocols import abilities
 from protocols.link import Hello
 from protocols.types import HOUR, Instant, LinkId, NodeId
 
@@ -61,23 +57,12 @@ class SkyMismatches:
         is_known = (theirs.sky, theirs.policy) in (self.plan_ids, *self.ids_by_rules)
         return "" not in (theirs.sky, self.plan_ids[0]) and not is_known
 
-    def _is_older(self, node: NodeId) -> bool:
-        """Return whether a node is known to run release 0.4.0 or earlier."""
-        return not self._router.directory.supports(node, abilities.SKY_MISMATCHES)
-
-    def _echoes(self, theirs: Hello, now: Instant) -> bool:
-        """Return whether a peer of an earlier release must be spared the news of another sky."""
-        is_alike = self._is_older(theirs.node) and theirs.policy == self.plan_ids[1]
-        return is_alike and self._passes.expected_until(theirs.node, now) > now
-
     def answer(self, ours: Hello, theirs: Hello, now: Instant) -> Hello:
         """Return this node's hello as the answer to that of a peer."""
         ours = replace(ours, answers=theirs.sent_at)
-        is_planned = self._differs(theirs) and not ours.standing
-        is_echoed = is_planned and self._echoes(theirs, now)
-        if is_echoed or (theirs.sky, theirs.policy) in self.ids_by_rules:
+        if (theirs.sky, theirs.policy) in self.ids_by_rules:
             return replace(ours, sky=theirs.sky, policy=theirs.policy)
-        if not is_planned:
+        if ours.standing or not self._differs(theirs):
             return ours
         return replace(ours, pass_left_ns=self._passes.expected_until(theirs.node, now) - now)
 
@@ -107,9 +92,7 @@ class SkyMismatches:
         if link.standing or not self._differs(theirs):
             return replace(link, is_unforeseen=False)
         if theirs.pass_left_ns is None and not link.ready:
-            is_unknown = link.node not in self._router.directory.members
-            is_explained = not (is_unknown or self._is_older(link.node))
-            return replace(link, standing=not (is_explained or self._echoes(theirs, now)))
+            return replace(link, standing=link.node not in self._router.directory.members)
         self._views[link.link] = _PeerView(theirs, now + (theirs.pass_left_ns or 0))
         return self._judged(link, now)
 

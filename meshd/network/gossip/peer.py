@@ -15,8 +15,8 @@ from meshd.core import Effect, SendFrame
 from meshd.core.roster import StatementEntry
 from meshd.network.gossip.table import StatementTable
 from protocols import LinkMessage
-from protocols.abilities import MIXED_HOP_LIMITS
 from protocols.bounds import DIGEST_ENTRIES_MAX, HOPS_EVERYWHERE, RECORDS_MAX
+from protocols.features import OLDEST_PEER
 from protocols.gossip import Have, Held, Records
 from protocols.record import Record
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId, NodeId
@@ -166,10 +166,10 @@ class GossipPeer:
     def _records(self, table: StatementTable) -> Iterator[LinkMessage]:
         """Dequeue statements and yield them as one `Records` message.
 
-        A neighbour that cannot read mixed hop limits gets one message for each limit.
+        A neighbour that is unknown or too old gets one message for each limit.
         """
         batches = self._dequeue(table)
-        if len(batches) > 1 and MIXED_HOP_LIMITS.is_among(table.features(self.node)):
+        if len(batches) > 1 and OLDEST_PEER in table.features(self.node):
             limits = bytes(hops for hops, batch in batches.items() for _ in batch)
             # A neighbour that has just been downgraded reads only the common limit. With the
             # highest, a statement may travel too far, but it misses no node.

@@ -28,7 +28,6 @@ from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import PACKET_OVERHEAD_BYTES, THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER
-from protocols import abilities
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
@@ -215,10 +214,9 @@ class LetterOutbox:
             return "letter-too-large"
         if event.letter in self._sending:
             return "duplicate-id"
-        if event.stream and self._numbering.may_repeat(now):
-            directory = self._router.directory
-            if not directory.supports(event.destination, abilities.RENUMBERED_STREAMS):
-                return "stream-unsafe"
+        may_repeat = event.stream and self._numbering.may_repeat(now)
+        if may_repeat and self._router.directory.is_too_old(event.destination):
+            return "stream-unsafe"
         full = self._quotas.refusal(event.destination, event.port, len(event.body))
         return "letters-full" if full else ""
 

@@ -39,7 +39,6 @@ from meshd.core.trust.trust import CERTIFICATE_ROW, Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
-from protocols import abilities
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.errors import MeshError, ProtocolError
 from protocols.outage import SCHEDULE_TTL_NS
@@ -123,7 +122,7 @@ class CertificateRenewals:
         """Check that this node can undertake to deliver a renewal.
 
         Raises:
-            MeshError: "renewals-full", "node-too-old" or one of `CERTIFICATE_ERRORS`.
+            MeshError: "renewals-full" or one of `CERTIFICATE_ERRORS`.
         """
         certificate = self._trust.check_renewal(sealed, now)
         node = certificate.node
@@ -202,8 +201,7 @@ class CertificateRenewals:
             return "certificate-revoked"
         if shown is not None and not is_same_grant(certificate, shown):
             return "certificate-mismatch"
-        is_too_old = not self._router.directory.supports(node, abilities.CERTIFICATE_RENEWAL)
-        return "node-too-old" if is_too_old and (not shown or renews(certificate, shown)) else ""
+        return ""
 
     def _on_presence(self, node: NodeId, presence: Presence, now: Instant) -> list[Effect]:
         if presence.certificate is None:

@@ -15,7 +15,6 @@ from math import inf
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
-from protocols import abilities
 from protocols.sky import HeldManifest, SkyHoldings
 from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
 
@@ -160,9 +159,8 @@ class Holders:
 
     def _will_fetch(self, node: NodeId, download: SkyDownload) -> bool:
         """Return whether a node can be expected to become a source for this one."""
-        is_able = self._router.directory.supports(node, abilities.SKY_VERSIONS)
         is_failing = download.failures[node] or self.reports.get(node, NOTHING_HELD).is_stalled
-        return is_able and not is_failing
+        return self._router.directory.knows(node) and not is_failing
 
     def _comes_by_laser(self, holders: list[NodeId], since: Instant, now: Instant) -> bool:
         """Return whether a satellite in reach of lasers holds the blobs, or began to fetch first.

@@ -9,7 +9,6 @@ from meshd.core import Effect, PayloadOffered, Publish
 from meshd.network.gossip.gossip import Gossip
 from meshd.node.health.own_problems import RENEW_NS
 from meshd.routing.router import Router
-from protocols import abilities
 from protocols.codecs import HEALTH
 from protocols.forward import PacketIds
 from protocols.health import HEALTH_PORT, HEALTH_TTL_NS, HealthNotice, HealthReport
@@ -108,12 +107,9 @@ class Reporter:
         }
         effects: list[Effect] = []
         for node in sorted({*origins} - {self._me, *self._notified}):
-            if self._router.directory.supports(node, abilities.HEALTH_NOTICES):
-                self._notified[node] = now
-                packet = self._ids.next(now)
-                effects.append(
-                    PayloadOffered(packet, node, HEALTH_PORT, payload, NOTICE_LIFETIME_NS)
-                )
+            self._notified[node] = now
+            packet = self._ids.next(now)
+            effects.append(PayloadOffered(packet, node, HEALTH_PORT, payload, NOTICE_LIFETIME_NS))
         return effects
 
 

@@ -25,6 +25,7 @@ from meshd.node.requests.job_sizes import (
     size_warnings,
 )
 from meshd.orbits.sky.timescale import format_time
+from meshd.routing.directory import RUNS_TOO_OLD_RELEASE
 from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX
 from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
@@ -66,7 +67,7 @@ def admit(context: RequestContext, spec: JobSpec, job: str | None = None) -> Job
         InputError: "bad-job" if the job is invalid, or "blob-missing" if a blob is not stored.
         NotFound: If the job names an unknown job or operator.
         MeshError: "no-candidates" if the job must run over a region or in sunlight, but this daemon
-            has no constellation.
+            has no constellation, or if the job names a node that is too old.
     """
     spec = resolve_spec(context, spec, job)
     spec = with_predecessor(context, spec, job)
@@ -76,6 +77,7 @@ def admit(context: RequestContext, spec: JobSpec, job: str | None = None) -> Job
         where = "over a region" if spec.placement.region is not None else "in sunlight"
         message = f"the job must run {where}, but no orbits are known"
         raise MeshError("no-candidates", f"{message}; start this daemon with --constellation")
+    _check_named_nodes(context, spec)
     check_blobs(context.facts.missing_blobs)
     return spec
 
@@ -165,7 +167,7 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
         MeshError: "no-candidates" if there are none, or fewer than the job's `verify` setting
             requires. The message says what is lacking.
     """
-    _check_sink(context, spec)
+    _check_named_nodes(context, spec)
     beacons = _usable_beacons(context, spec)
     relay = context.me if context.node.config.is_relay else None
     has_workers = any(each.slots and each.kinds for node, each in beacons.items() if node != relay)
@@ -205,15 +207,15 @@ def absence_warnings(context: RequestContext, spec: JobSpec, nodes: list[NodeId]
     return [f"it waits for a node to return, because all that may run it are gone: {names}"]
 
 
-def _check_sink(context: RequestContext, spec: JobSpec) -> None:
-    """Raise "no-candidates" if a job publishes its outputs, but its sink's release cannot."""
-    router = context.node.router
-    if not spec.publish or spec.sink is None or spec.sink not in router.directory.members:
-        return
-    if missing_features(router, spec.sink, frozenset(["job.publish"])):
-        name = context.names.name_of(spec.sink)
-        message = f"the sink {name} runs a release that lacks job.publish"
+def _check_named_nodes(context: RequestContext, spec: JobSpec) -> None:
+    """Raise "no-candidates" if a job's sink, or a node that it names, is too old to get work."""
+    directory = context.node.router.directory
+    if spec.sink is not None and directory.is_too_old(spec.sink):
+        message = f"the sink {context.names.name_of(spec.sink)} {RUNS_TOO_OLD_RELEASE}"
         raise MeshError("no-candidates", f"{message}; upgrade it, or choose another sink")
+    for node in filter(directory.is_too_old, spec.placement.nodes):
+        message = f"{context.names.name_of(node)} {RUNS_TOO_OLD_RELEASE}"
+        raise MeshError("no-candidates", f"{message}; upgrade it, or leave it out")
 
 
 def _check_kind(

@@ -39,7 +39,6 @@ from meshd.scheduler.jobs.states import (
     JobStatus,
     JobView,
 )
-from protocols import abilities
 from protocols.errors import InputError, MeshError
 
 
@@ -106,8 +105,8 @@ def _describe_unheard(context: RequestContext, losses: JobLosses) -> list[str]:
         return []
     node = losses.unheard[0]
     more = f" (and {len(losses.unheard) - 1:,} more)" * (len(losses.unheard) > 1)
-    is_able = context.node.router.directory.supports(node, abilities.LOSS_REPAIR)
-    advice = "retry after its next contact" if is_able else "upgrade it and retry"
+    is_too_old = context.node.router.directory.is_too_old(node)
+    advice = "upgrade it and retry" if is_too_old else "retry after its next contact"
     silence = f"{context.names.name_of(node)}{more} has not said what it still keeps"
     return [f"{silence}, so {advice} if something is missing there"]
 

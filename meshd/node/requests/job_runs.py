@@ -21,7 +21,6 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.run_queries import RETRY_NS
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
-from protocols.abilities import RUN_QUERIES
 from protocols.errors import NotFound
 from protocols.runs import AskRuns
 from protocols.types import SECOND, Instant, NodeId
@@ -31,9 +30,6 @@ ASKED_HOLDERS_MAX = 64
 
 ROUNDS = 3
 """Number of times that a request sends its open questions and waits for the answers."""
-
-_MAYBE_OLD = "check its release with `meshd --version` there, since an earlier one never answers"
-"""The advice for a silent node that is too far away for its abilities to be known."""
 
 _NARROW = "`meshd job logs --shard` asks about one shard"
 """The advice for an answer that has reached a limit."""
@@ -128,15 +124,8 @@ class _Inspection:
         return all(each and each[0] >= self._since for each in map(self._answer_to, questions))
 
     def unanswered(self) -> list[RunsWanted]:
-        """Return the open questions, except for those that their nodes would not understand."""
-        questions = filter(self._is_understood, self._questions)
-        return [each for each in questions if not self.are_answered([each])]
-
-    def _is_understood(self, wanted: RunsWanted) -> bool:
-        referral = self._answer_to(RunsWanted(wanted.node, replace(wanted.question, holder=None)))
-        if referral and wanted.question.holder in (referral[1].outdated or ()):
-            return False
-        return self._context.node.router.directory.supports(_holder(wanted), RUN_QUERIES)
+        """Return the questions that have no answer yet."""
+        return [each for each in self._questions if not self.are_answered([each])]
 
     def runs(self) -> tuple[ObservedRun, ...]:
         """Return the runs in each node's latest answer, which may be to an earlier request."""
@@ -170,11 +159,9 @@ class _Inspection:
     def _troubles(self, wanted: RunsWanted) -> Iterator[str]:
         """Yield the reasons why the answer to a question is missing, old or incomplete."""
         answer = self._answer_to(wanted)
-        if not self._is_understood(wanted):
-            yield "an earlier release of meshd cannot report on its runs; upgrade it"
-        elif not self.are_answered([wanted]):
-            is_known = wanted.node in self._context.node.router.directory.members
-            advice = "try again" if is_known or answer or wanted.question.holder else _MAYBE_OLD
+        if not self.are_answered([wanted]):
+            is_too_old = self._context.node.router.directory.is_too_old(_holder(wanted))
+            advice = "upgrade it" if is_too_old else "try again"
             yield _absence(self._context, wanted.node) or f"no answer in time; {advice}"
             if answer:
                 yield f"showing the answer of {format_time(self._date(answer[0]))}"

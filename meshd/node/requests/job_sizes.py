@@ -21,7 +21,6 @@ from meshd.scheduler.placement.constraints import (
     missing_features,
 )
 from meshd.scheduler.placement.eligibility import offers_kind
-from protocols import abilities
 from protocols.errors import MeshError
 from protocols.features import NodeMemory, guardian_features, memory_in
 from protocols.jobspec import JobSpec, Limits, StageSpec
@@ -42,12 +41,12 @@ class NodeSize:
     name: str
     slots: int
     memory: NodeMemory
-    reserves: bool
-    """Whether the node's release reserves memory, and therefore reports any limit that it has."""
+    is_known: bool
+    """Whether the node's presence is known, which reports any limit that it has."""
 
     def has_memory(self, limits: Limits) -> bool:
         """Return whether a shard is known to fit. Only simulated nodes have unlimited memory."""
-        is_unlimited = self.reserves and not self.memory.size_mb
+        is_unlimited = self.is_known and not self.memory.size_mb
         return is_unlimited or self.memory.size_mb >= limits.reservation_mb
 
     def may_run(self, limits: Limits) -> bool:
@@ -102,7 +101,7 @@ def size_warnings(
             places.append(f"alone on a smaller node ({size})")
         if unknown := [node.name for node in unsure if not node.memory.size_mb]:
             names = some_names(sorted(unknown), _NAMES_LISTED)
-            places.append(f"without a reservation on {names}, whose release reports no memory")
+            places.append(f"without a reservation on {names}, whose memory is not known here")
         warnings.append(
             f"{subject} declares {limits.reservation_mb:,} MB, which too few nodes are known to "
             f"have: it runs {' or '.join(places)}, and may run out of memory"
@@ -130,9 +129,16 @@ def estimate_warnings(spec: JobSpec) -> list[str]:
 
 
 def outdated_names(context: RequestContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
-    """Return some names of those of `nodes` whose release lacks a feature of a job, or ""."""
+    """Return some names of those of `nodes` whose release is known to be too old for a job."""
+    router = context.node.router
+    directory = router.directory
     features = guardian_features(spec)
-    outdated = (node for node in nodes if missing_features(context.node.router, node, features))
+    outdated = (
+        node
+        for node in nodes
+        if node in directory.members
+        and (directory.is_too_old(node) or missing_features(router, node, features))
+    )
     return some_names(sorted(map(context.names.name_of, outdated)), _NAMES_LISTED)
 
 
@@ -161,7 +167,7 @@ def _possible_nodes(
             context.names.name_of(node),
             beacon.slots,
             memory_in(advertised_by(router, node)),
-            router.directory.supports(node, abilities.RESERVATIONS),
+            router.directory.knows(node),
         )
         for node, beacon in beacons.items()
         if offers_kind(beacon, work.kind) and not refusal(node)

@@ -27,14 +27,14 @@ from meshd.node.requests.job_admission import admit, decode_spec, retirement_war
 from meshd.node.requests.job_sizes import check_sizes, estimate_warnings, size_warnings
 from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
+from meshd.routing.directory import RUNS_TOO_OLD_RELEASE
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
 from meshd.scheduler.placement.job_keys import check_keys
 from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
 from meshd.scheduler.standing.origin_rows import StandingJob
-from protocols import abilities
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.features import V4, features_of
+from protocols.features import features_of
 from protocols.jobspec import JobSpec
 from protocols.types import NodeId
 
@@ -53,7 +53,7 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     kept = _check_replacement(context, request) if request.replaces else ()
     members = context.node.router.directory.members
     known = tuple(node for node in (*request.nodes, *kept) if node in members)
-    _check_releases(context, known, spec, request)
+    _check_releases(context, known, spec)
     warnings += _check_sizes(context, known, spec) + estimate_warnings(spec)
     if kept:
         names = some_names(sorted(map(context.names.name_of, kept)))
@@ -157,20 +157,17 @@ def _check_replacement(context: RequestContext, request: StartStanding) -> tuple
     raise InputError("bad-job", f"cannot replace the program of {job.name}: {fault}")
 
 
-def _check_releases(
-    context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSpec, request: StartStanding
-) -> None:
-    """Raise "no-candidates" if a node would ignore the order, or could not run the program."""
+def _check_releases(context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSpec) -> None:
+    """Raise "no-candidates" if a node is unknown or too old, or could not run the program."""
     router = context.node.router
     for node in nodes:
         why = image_refusal(spec.image, advertised_by(router, node)) if spec.image else ""
-        if lacking := missing_features(router, node, features_of(spec) | {V4}):
+        if router.directory.is_too_old(node):
+            why = f"it {RUNS_TOO_OLD_RELEASE}; upgrade it, or leave it out"
+        elif not router.directory.knows(node):
+            why = "its presence is not known here"
+        elif lacking := missing_features(router, node, features_of(spec)):
             why = f"it lacks {', '.join(sorted(lacking))}"
-            why = "its release is older than 0.4.0" if V4 in lacking else why
-        elif (request.replaces or request.removes_files) and not router.directory.supports(
-            node, abilities.STANDING_CHANGES
-        ):
-            why = "--replace and --remove-files need release 0.5.0 or later"
         if why:
             message = f"{context.names.name_of(node)} cannot run this standing job: {why}"
             raise MeshError("no-candidates", message)

@@ -29,9 +29,8 @@ class Hosts:
 
     reaches_all = False
 
-    def __init__(self, replicas_max: int = 1, old: tuple[NodeId, ...] = ()) -> None:
-        deployment = Deployment(SPEC, 0, replicas_max=replicas_max, avoids_old_nodes=bool(old))
-        self.old_nodes = lambda: set(old)
+    def __init__(self, replicas_max: int = 1) -> None:
+        deployment = Deployment(SPEC, 0, replicas_max=replicas_max)
         self.controller = ModelController(ME, deployment, self, REAL_TIME)  # type: ignore[arg-type]
         self.refusals: dict[NodeId, str] = {}
         self.unfit: set[NodeId] = set()
@@ -106,12 +105,6 @@ def test_a_node_that_fails_or_falls_silent_is_replaced() -> None:
     hosts.faults[B] = "silent"
     assert hosts.run(MISSED_MAX + 2) == [C]
     assert [change.why for change in hosts.controller.handovers] == ["begun", "lost", "lost"]
-
-
-def test_old_nodes_are_avoided_unless_there_are_no_others() -> None:
-    assert Hosts(old=(A, B, C)).run(2) == [A]
-    hosts = Hosts(old=(A, B))
-    assert hosts.run(2) == [C] and hosts.loaded == {C}
 
 
 def test_a_node_that_violates_a_constraint_loses_its_replica_even_if_it_is_the_last() -> None:

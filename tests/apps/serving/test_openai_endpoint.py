@@ -18,7 +18,6 @@ from meshd.apps.serving.model_calls import EncodeText
 from meshd.apps.serving.models.package import package_decoder
 from meshd.apps.serving.schema import EndpointRequest
 from meshd.daemon.daemon import Daemon
-from protocols import abilities
 from tests.apps.serving.serving_daemons import in_thread, serve, star, status_of
 from tests.daemon.conftest import until
 
@@ -153,12 +152,6 @@ async def test_openais_package_uses_the_whole_protocol(
             second = serving.chats.tokenizer(twin)
             first.life.cancel()  # This happens when a model is stopped, or is idle for a minute.
             assert (await second.call(EncodeText("ab"))).tokens == (97, 98)
-
-        monkeypatch.setattr(abilities, "NEWER_MODELS", abilities.Ability("unknown-to-all"))
-        await in_thread(partial(said, client))
-        for new in ({"response_format": {"type": "json_object"}}, {"extra_body": {"top_k": 2}}):
-            with pytest.raises(openai.BadRequestError, match="at a, b; upgrade there"):
-                await in_thread(partial(said, client, temperature=1, **new))
 
 
 @pytest.mark.extended

@@ -16,7 +16,6 @@ from meshd.network.membership import renewals
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.errors import MeshError
-from protocols.features import V5
 from protocols.outage import SCHEDULE_TTL_NS, PlannedOutage
 from protocols.renewal import RENEWAL_PORT, Renewal
 from protocols.types import HOUR, MINUTE, SECOND, Duration
@@ -272,19 +271,6 @@ def test_a_clock_that_jumps_past_the_expiry_excludes_nobody() -> None:
     world.set_clock(world.host("b"), 0)
     world.run_for(2 * MINUTE)
     assert is_linked(world, "a", "b") and is_linked(world, "b", "c")
-
-
-def test_a_node_of_an_earlier_release_is_refused_a_renewal() -> None:
-    world = chain()
-    host = world.host("c")
-    world.kill("c")
-    features = tuple(name for name in host.config.features if name != V5)
-    host.config = replace(host.config, features=features)
-    world.start("c")
-    world.run_for(MINUTE)
-    with pytest.raises(MeshError, match="node-too-old"):
-        world.node("a").renewals.check(renew(world, "c", at="a"), world.now)
-    assert not world.node("a").renewals.held
 
 
 @pytest.mark.long

@@ -247,7 +247,7 @@ def test_a_restore_drops_later_logs_and_state_but_keeps_what_has_ended(home: Use
     home.keep(b"later")
     log = (home.path / "store.db-wal").read_bytes()
     home.close()
-    later = {"streams.log": b"a/1\na/2", "ended-models.json": b"[1,2]", "mine": b"new"}
+    later = {"ended-models.json": b"[1,2]", "mine": b"new"}
     for name, content in {**later, "store.db-wal": log, "models.json": b"[]"}.items():
         (home.path / name).write_bytes(content)
     restored = home.restore(home.path)

@@ -6,9 +6,7 @@ import pytest
 
 from meshd.core import BlobWanted
 from meshd.network.blobs.paths import WINDOW_BASE
-from protocols.features import NODE_FEATURES, V4
 from protocols.types import MINUTE, SECOND
-from sim.world import World
 from tests.bench.simulated_transfers import side_by_side, simulated_s
 
 pytestmark = pytest.mark.long
@@ -39,13 +37,8 @@ def test_the_other_paths_go_on_when_one_is_lost(relay: str) -> None:
     assert simulated_s(world, 40 * 10**6) < 8 * 40 / 20
 
 
-@pytest.mark.parametrize("is_earlier_release", [False, True])
-def test_the_window_follows_the_bandwidth_delay_product_unless_the_source_is_old(
-    monkeypatch: pytest.MonkeyPatch, is_earlier_release: bool
-) -> None:
+def test_the_window_follows_the_bandwidth_delay_product() -> None:
     """The path holds 25 MB, which is four times `WINDOW_BASE`."""
-    if is_earlier_release:
-        monkeypatch.setattr(World, "features", tuple(sorted(set(NODE_FEATURES) - {V4})))
     world = side_by_side([1_000], 50)
     source, _, target = world.hosts.values()
     world.deliver(target, BlobWanted(source.blobs.put(bytes(50 * 10**6)), source.id, MINUTE))
@@ -53,5 +46,5 @@ def test_the_window_follows_the_bandwidth_delay_product_unless_the_source_is_old
     while fetches := list(world.node(target.name).blobs.fetches()):
         requested = max(requested, len(fetches[0].asked))
         world.run_for(SECOND // 20)
-    assert requested <= WINDOW_BASE if is_earlier_release else requested > 2 * WINDOW_BASE
+    assert requested > 2 * WINDOW_BASE
     assert 1 <= world.medium.bytes_carried / (2 * 50 * 10**6) < 1.02

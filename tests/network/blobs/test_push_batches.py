@@ -11,7 +11,6 @@ import protocols
 from meshd.network.blobs import disk_effects, server
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.push_batches import pack
-from protocols import abilities
 from protocols.blob import BATCH_CHUNKS_MAX, Chunk, ChunkBatch, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
@@ -66,11 +65,6 @@ def test_the_blobs_of_a_faulty_batch_are_fetched(monkeypatch, kept):
 def test_the_blobs_beyond_a_limit_are_fetched(monkeypatch, limit, value):
     monkeypatch.setattr(server, limit, value)
     assert run_job(monkeypatch)[Want]
-
-
-def test_a_node_without_the_ability_gets_no_batch(monkeypatch):
-    monkeypatch.setitem(vars(abilities.CHUNK_BATCHES), "feature", "unknown")
-    assert not run_job(monkeypatch)[ChunkBatch]
 
 
 @pytest.mark.parametrize("size", [0, 300, PUSHED_BYTES_MAX])

@@ -16,7 +16,6 @@ from meshd.orbits.sky import parse_time
 from meshd.orbits.sky.booked_passes import BookedPass, BookedPasses
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
-from protocols.features import NODE_FEATURES, V5
 from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import Submit
@@ -50,13 +49,11 @@ class NotingWorld(World):
         return [note for note in self.notes if note[1] in ("node-suspected", "node-gone")]
 
 
-def world_of(truth, plans=None, *, seed=1, older=(), check=False) -> NotingWorld:
+def world_of(truth, plans=None, *, seed=1, check=False) -> NotingWorld:
     """Return a running world whose links follow `truth`, in which some nodes have other plans."""
     world = NotingWorld(seed, truth, physics=WorldOptions(roster="all", check_invariants=check))
     for name in truth.names:
-        host = world.add(name, name)
-        if name in older:
-            host.config = replace(host.config, features=tuple(set(NODE_FEATURES) - {V5}))
+        world.add(name, name)
     world.start()
     world.run_for(SECOND)
     load(world, plans or {})
@@ -142,11 +139,10 @@ PASS = plan_of("new", ("a", "X"), [("a", "X", 600, 900)])
 """The newer sky of most tests, which has one pass."""
 
 
-@pytest.mark.parametrize("older", [(), ("a",)])
-def test_a_link_between_skies_ends_with_its_pass(older) -> None:
+def test_a_link_between_skies_ends_with_its_pass() -> None:
     truth = plan_of("true", ("a", "X"), [("a", "X", 0, 7_200)])  # as on a wired network
     old = plan_of("old", ("a", "X"), [("a", "X", 603, 904)])
-    world = world_of(truth, {"X": PASS, "a": old}, older=older)
+    world = world_of(truth, {"X": PASS, "a": old})
     world.run_until(800 * SECOND)
     assert [each.standing for name in "aX" for each in links(world, name)] == [False, False]
     world.run_until(1_200 * SECOND)

@@ -13,7 +13,7 @@ from meshd.base.waits import REAL_TIME
 from meshd.core import LinkLost, PayloadLost, PayloadOffered, SendFrame, StatementAccepted
 from meshd.network.forwarding.fair_queue import FairQueue, Flow
 from meshd.network.forwarding.lanes import LinkLanes
-from protocols.features import DRAINED, V5
+from protocols.features import DRAINED, OLDEST_PEER
 from protocols.forward import Accepted, Backlog, FlowKind, Hop, Packet, Refused, Undelivered
 from protocols.priority import Priority
 from protocols.record import Presence
@@ -282,7 +282,9 @@ def test_streams_and_durable_packets_keep_to_one_path(more):
     assert first_hops(linked(A, DIAMOND), 20, 50, **more) == "B" * 20
 
 
-@pytest.mark.parametrize(("features", "count"), [((V5,), 4), ((), 0)], ids=["0.5.0", "0.4.0"])
+@pytest.mark.parametrize(
+    ("features", "count"), [((OLDEST_PEER,), 4), ((), 0)], ids=["recent", "too old"]
+)
 def test_a_relay_tells_only_a_source_that_understands_it_of_its_queue(features, count):
     """The queue counts as persistent from the seventh packet, and three packets exceed 32 KiB."""
     harness = linked(B)

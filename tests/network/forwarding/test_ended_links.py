@@ -23,7 +23,7 @@ from meshd.network.forwarding.bootstrap import Bootstrap
 from meshd.network.forwarding.ended_links import ENDED_MAX, LinkFailures, RemovedLinks
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing.plan_router import PlanRouter
-from protocols.features import V7
+from protocols.features import OLDEST_PEER
 from protocols.link import SEED_FEATURE, Instance
 from protocols.record import Presence
 from protocols.types import LinkId, NodeId
@@ -36,7 +36,7 @@ OTHER = {A: B, B: A}
 class Pair:
     """Two nodes with their stores, of which A has connected to B."""
 
-    def __init__(self, features: tuple[str, ...] = (V7,)) -> None:
+    def __init__(self, features: tuple[str, ...] = (OLDEST_PEER,)) -> None:
         self.features = features
         self.rows: dict[NodeId, dict[str, bytes | None]] = {A: {}, B: {}}
         self.ends: dict[NodeId, Neighbours] = {}

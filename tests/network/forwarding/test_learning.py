@@ -12,7 +12,7 @@ from meshd.base.intake.functions import UserFunction
 from meshd.core import Effect, Note, PlanLoaded, RoutesChanged, SendFrame, StatementAccepted
 from meshd.routing.rule_instance import HopReport
 from protocols.errors import ProtocolError
-from protocols.features import V4, V5
+from protocols.features import OLDEST_PEER
 from protocols.forward import Accepted, Packet, RuleValue
 from protocols.record import Presence
 from protocols.types import MILLISECOND, SECOND, NodeId
@@ -56,7 +56,7 @@ def node_with_rule(me: NodeId, rate_bps: float = 10e9) -> tuple[ForwarderHarness
     plan = replace(harness.router.plan, routing=UserFunction("rule.py", "Rule", RULE))
     harness.router.handle(PlanLoaded(plan), T0)
     for site, node in enumerate(NODES):
-        presence = Presence(node, f"n{site}", (), features=(V4,) if node == C else (V5,))
+        presence = Presence(node, f"n{site}", (), features=() if node == C else (OLDEST_PEER,))
         harness.router.handle(StatementAccepted(node, presence, T0 + 1), T0)
     for node in (B, C) if me in (A, D) else (A, D):
         harness.link(node)

@@ -30,7 +30,7 @@ from meshd.network.gossip.digest_schedule import ANTI_ENTROPY_NS
 from meshd.network.gossip.peer import ADDED_NS, CLOSED_NS, RELAY_NS
 from protocols.bounds import RECORD_BYTES_MAX
 from protocols.errors import ProtocolError
-from protocols.features import V5, V6
+from protocols.features import OLDEST_PEER, V8
 from protocols.gossip import Ask, Digest, Have, Held, Records, Span
 from protocols.outage import OutageSchedule, PlannedOutage
 from protocols.record import (
@@ -178,7 +178,7 @@ def test_beacons_go_a_few_hops_and_are_in_no_digest() -> None:
         assert greeting[-1] == (LINK, Digest((Span(0, 0, 0, 0),)))
 
 
-@pytest.mark.parametrize("feature", [V5, V6])
+@pytest.mark.parametrize("feature", [V8, OLDEST_PEER])
 def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: str) -> None:
     beacon = Beacon(1, 1, 0, SECOND, 1.0, ("onnx",))
     far, spent, near = (
@@ -192,7 +192,7 @@ def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: 
     batch = Records((far, spent, near), 7, bytes([3, 0]))  # The last record has the common limit.
     machine.handle(MessageReceived(LINK, B, batch), T0)
     relayed = [message for _, message in sent(machine.handle(TimerFired(), T0 + BEACON_TICK_NS))]
-    if feature == V6:
+    if feature == OLDEST_PEER:
         assert relayed == [Records((far, near), 6, bytes([2, 6]))]
     else:
         assert relayed == [Records((far,), 2), Records((near,), 6)]

@@ -12,7 +12,7 @@ from meshd.core import LetterTaken, Persist
 from meshd.network.letters.mailbox import EPOCHS_MAX, EPOCHS_ROW
 from meshd.network.letters.restored import after_restore
 from protocols.errors import MeshError
-from protocols.features import V5, V6
+from protocols.features import OLDEST_PEER, V8
 from protocols.letter import STREAM_PASSED, Receipt
 from protocols.types import HOUR, SECOND, Instant, PacketId
 from tests.network.letters.letter_node import T0, A, B, LetterNode, letter_of
@@ -120,7 +120,7 @@ def test_a_client_is_told_that_a_stream_is_past_its_letter() -> None:
     assert raised.value.code == STREAM_PASSED
 
 
-@pytest.mark.parametrize(("feature", "code"), [(V5, "stream-unsafe"), (V6, "ok")])
+@pytest.mark.parametrize(("feature", "code"), [(V8, "stream-unsafe"), (OLDEST_PEER, "ok")])
 def test_numbers_that_may_have_been_used_go_to_no_earlier_release(feature: str, code: str) -> None:
     a = LetterNode(A)
     b = LetterNode(B)

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from meshd.core import BlobDamaged, BlobWanted
 from meshd.orbits.contacts import plan_from_contacts
-from protocols.features import NODE_FEATURES, V5
+from protocols.features import NODE_FEATURES, OLDEST_PEER
 from protocols.sky import SkyHoldings, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.disk_loss import DiskLoss
@@ -194,7 +194,7 @@ def test_a_node_of_an_earlier_release_is_passed_over_and_counts_as_behind() -> N
     world = World(1, start=START)
     for name in "abc":
         world.add(name)
-    older = tuple(each for each in NODE_FEATURES if each != V5)
+    older = tuple(each for each in NODE_FEATURES if each != OLDEST_PEER)
     world.host("b").config = replace(world.host("b").config, features=older)
     world.start()
     world.connect("a", "b")

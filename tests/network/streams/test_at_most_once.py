@@ -12,7 +12,7 @@ import trio
 
 from meshd.base.waits import REAL_TIME
 from meshd.core import PayloadArrived
-from meshd.daemon.applications import opening_log, streams
+from meshd.daemon.applications import streams
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
 from meshd.daemon.laboratory import Laboratory
 from meshd.host.adapters.timeouts import real_now
@@ -116,7 +116,6 @@ async def test_only_the_first_stream_to_an_incarnation_waits_for_a_ticket(
         await trio.sleep(1)
         assert [await pair.round_trips(data) for data in (b"d", b"e")] == [2, 1]
         assert b"".join(pair.read) == b"abcde"
-        assert not (tmp_path / opening_log.OPENINGS_FILE).exists()
 
 
 @pytest.mark.parametrize("restarts", [1, 2])
@@ -193,29 +192,9 @@ async def test_a_daemon_keeps_the_latest_tickets_and_ignores_useless_ones(
         assert tickets == [0, 8]
 
 
-async def run_at_once(function, *arguments):
-    return function(*arguments)
-
-
-async def test_the_stream_of_an_older_release_is_refused_after_a_restart(
-    autojump_clock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(opening_log, "OPENINGS_MAX", 6)
-    monkeypatch.setattr(trio.to_thread, "run_sync", run_at_once)  # The clock would outrun a thread.
-    openings = [Segment(number, 0, bytes([number]), False, 0, 0, TARGET) for number in range(7)]
-    async with pair_in(tmp_path) as pair:
-        for opening in openings:
-            await pair.replay(opening)
-        pair.start(FAR)
-        for opening in openings[3:]:
-            await pair.replay(opening)
-        assert b"".join(pair.read) == bytes(range(7))
-        assert len((tmp_path / opening_log.OPENINGS_FILE).read_bytes().split()) == 4
-
-
-async def test_an_older_release_is_served_although_the_log_is_unwritable(
+async def test_a_stream_that_is_opened_without_a_ticket_is_never_served(
     autojump_clock, tmp_path: Path
 ) -> None:
-    async with pair_in(tmp_path / "missing") as pair:
+    async with pair_in(tmp_path) as pair:
         await pair.replay(Segment(1, 0, b"ssh", False, 0, 0, TARGET))
-        assert (pair.read, pair.notes) == ([b"ssh"], ["unwritable-file"])
+        assert pair.read == []

@@ -104,7 +104,7 @@ class Deployment(msgspec.Struct, frozen=True):
     replicas_max: int = 1
     """Maximum number of replicas for each place, which autoscaling may reach under load."""
     avoids_old_nodes: bool = False
-    """Whether nodes before release 0.3.0 host replicas only if no other node can."""
+    """Has no effect, and only keeps its place in stored deployments."""
     origin_certificate: tuple[NodeId, int] | None = None
     """The operator and serial number of the origin's latest known certificate, if it has one."""
     constraints: ModelConstraints | msgspec.UnsetType = msgspec.UNSET
@@ -312,8 +312,6 @@ class ModelController:
         nodes = [n for each in assigner.assignments for n in (each.holder, each.successor) if n]
         if not reader.reaches_all or rules.spread_groups(nodes):
             return False
-        if self.deployment.avoids_old_nodes and not reader.old_nodes().isdisjoint(nodes):
-            return False
         for node in nodes:
             if node in self._excluded or not reader.is_able(node):
                 return False
@@ -393,11 +391,9 @@ class ModelController:
             late = filter(is_allowed, self._late_holders(place, found, now))
             return PlaceCoverage(found.passes, {**found.delays, **dict.fromkeys(late, 0)})
 
-        old = self._coverage_reader.old_nodes() if self.deployment.avoids_old_nodes else set()
-        avoided = old if old and without(old).delays else set()
         excluded = list(self._excluded)
-        if not (coverage := without({*avoided, *excluded}, only_fit=True)).delays:
-            while not (coverage := without({*avoided, *excluded})).delays and excluded:
+        if not (coverage := without(set(excluded), only_fit=True)).delays:
+            while not (coverage := without(set(excluded))).delays and excluded:
                 del excluded[0]
         groups = rules.spread_groups(coverage.delays)
         proximity = self._coverage_reader.proximity(place, now)

@@ -136,10 +136,6 @@ class CoverageReader:
         """
         return PlaceCoverage({}, {n: 0 for n in nodes if self.is_able(n) and is_allowed(n)})
 
-    def old_nodes(self) -> set[NodeId]:
-        """Return the members that run a release before 0.3.0."""
-        return set(self._router.directory.lacking(abilities.NEWER_MODELS))
-
     def is_pass_due(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node's silence may only mean that its pass is late or interrupted.
 
@@ -161,13 +157,11 @@ class CoverageReader:
         return self._router.outages.is_leaving(node) or is_drained(self._router, node)
 
     def is_able(self, node: NodeId) -> bool:
-        """Return whether a node can host a replica: it is alive, offers slots and
-        supports streams.
-        """
+        """Return whether a node can host a replica: it is alive and recent, and offers slots."""
         member = self._router.directory.members.get(node)
         if member is None or node in self._router.directory.suspects:
             return False
-        if self._router.outages.is_leaving(node):
+        if self._router.outages.is_leaving(node) or self._router.directory.is_too_old(node):
             return False
         idle = member.presence.idle
         offers = idle is not None and offers_kind(idle, "onnx", is_own=node == self._me)

@@ -49,7 +49,7 @@ class SamplingParameters:
     """The factor that lowers the logits of the prompt's and the response's tokens, or 1."""
 
     def needs_new_stages(self) -> list[str]:
-        """Return the names of the parameters in use that a stage of release 0.2.0 would ignore."""
+        """Return the names of the parameters in use that only known stages are trusted with."""
         needs = ["top_k"] if self.top_k and self.temperature else []
         return needs + ["repetition_penalty"] * (self.repetition_penalty != 1)
 

@@ -11,7 +11,6 @@ from meshd.routing.router import Router
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import Place
-from protocols import abilities
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, JobSpec, PlacementSpec, ShardSpec
 from protocols.types import Duration, Instant, NodeId
 
@@ -20,7 +19,7 @@ REFUSALS_SHOWN_MAX = 3
 
 
 class ModelConstraints(msgspec.Struct, frozen=True):
-    """The placement constraints of a served model, which releases before 0.5.0 do not know."""
+    """The placement constraints of a served model."""
 
     placement: PlacementSpec = PlacementSpec()
     """The constraints that a job has too. A model has places instead of its region."""
@@ -58,9 +57,9 @@ class HostRules:
 
     def permanent_refusal(self, node: NodeId) -> str:
         """Return why a node may not hold the model wherever it is, or "" if it may."""
-        is_old = not self._router.directory.supports(node, abilities.MODEL_CONSTRAINTS)
-        if is_old and self._constraints.accelerator != ANY_ACCELERATOR:
-            return "its release of meshd cannot choose a served model's accelerator; upgrade it"
+        directory = self._router.directory
+        if not directory.knows(node) and self._constraints.accelerator != ANY_ACCELERATOR:
+            return self._fixed_check(node) or "its accelerators are not known here"
         return self._fixed_check(node)
 
     def refusal(self, node: NodeId, now: Instant) -> str:
@@ -85,13 +84,6 @@ class HostRules:
             return True
         placement = self._constraints.placement
         return bool(self._checks.position_reason(placement, node, now, now + lead_ns))
-
-    def may_control(self, node: NodeId) -> bool:
-        """Return whether a node may keep a copy of the model, and would enforce its constraints."""
-        is_old = not self._router.directory.supports(node, abilities.MODEL_CONSTRAINTS)
-        if is_old and self._constraints != ModelConstraints():
-            return False
-        return not self.permanent_refusal(node)
 
     def spread_groups(self, nodes: Iterable[NodeId]) -> dict[NodeId, object]:
         """Return the orbital plane or the operator of each node, or nothing without `spread`."""

@@ -113,8 +113,6 @@ def package_decoder(
     fields = {"kind": "chat", "parts": parts, "context": context}
     fields["memory_mb"] = _memory_mb(largest) + _CACHES * cache // _MEGABYTE
     fields["vocabulary"] = blobs.add(Content.of(msgspec.msgpack.encode(vocabulary)))
-    if vocabulary.defaults.top_k or vocabulary.defaults.repetition_penalty != 1:
-        fields["avoids_old_nodes"] = True
     summary = f"{checkpoint.parameters / 1e6:,.0f} million parameters of {bits} bits, "
     summary += f"{config.num_hidden_layers} layers, context {context:,}"
     return ModelPackage(blobs, fields, summary, checkpoint.warnings + warnings)

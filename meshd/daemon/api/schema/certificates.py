@@ -45,7 +45,7 @@ class NodeCertificate(msgspec.Struct):
     revoked: bool
     """Whether the daemon knows that the certificate is revoked."""
     renewable: bool
-    """False if the node is known to run release 0.4.0 or earlier, which cannot be renewed."""
+    """Always true, since a renewal is offered to every node."""
     renewal: RenewalInfo | None
     """The renewal that this daemon holds for the node; null if it holds none."""
 

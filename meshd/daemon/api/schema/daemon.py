@@ -310,6 +310,8 @@ class DaemonStatus(DaemonIdentity):
     """Whether the node refuses payloads to and from nodes that cannot encrypt them."""
     unencrypted_nodes: list[str]
     """Names of the nodes that offer no end-to-end encryption, unless they have left or died."""
+    too_old_nodes: list[str]
+    """Names of the nodes that get no work until they are upgraded, unless they left or died."""
     stopping: bool
     """Whether the daemon is shutting down or about to restart."""
     power: PowerStatus | None

@@ -154,6 +154,8 @@ class KnownNode(msgspec.Struct):
     """The node's problems, as of its latest report."""
     speed: float | None = None
     """Compute speed that the node advertises, after any throttling; null if it offers no slots."""
+    too_old: bool = False
+    """Whether the node must be upgraded before it gets any work. It still links and relays."""
 
 
 class ConnectRequest(Request, frozen=True):
