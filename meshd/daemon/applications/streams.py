@@ -458,7 +458,7 @@ class MeshStreams:
             return Reset(first.stream, "stream-closed", "the other daemon has restarted")
         if first.ticket is None:  # Nothing would show whether the stream was accepted before.
             return Reset(
-                first.stream, "node-too-old", "the stream has no ticket; upgrade its opener"
+                first.stream, "node-too-old", "the stream has no ticket; upgrade this node"
             )
         if not admission.is_valid(first.ticket):
             memory_ns = admission.memory_ns(real_now())

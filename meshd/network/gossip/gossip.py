@@ -115,9 +115,9 @@ _OWN_KINDS = sorted(kind for body, kind in KINDS.items() if body is not SkyManif
 """The kinds of statement for which a node's present state overrides what it signed earlier."""
 
 _LATE_OWN = (SkyHoldings, HealthReport)
-"""The kinds of its own statements that a node must not push to release 0.1.0 on a new link."""
+"""The kinds of its own statements that a node pushes on a new link only to a known neighbour."""
 
-_NEED_CARRY = (
+_NEED_PRESENCE = (
     UnknownBody,
     OutageSchedule,
     Bookings,
@@ -127,7 +127,7 @@ _NEED_CARRY = (
     CertificateRevocation,
     *_LATE_OWN,
 )
-"""The kinds of statement that release 0.1.0 does not know."""
+"""The kinds of statement that wait until the presence of a neighbour has arrived."""
 
 
 class GossipTables(NamedTuple):
@@ -705,9 +705,9 @@ class Gossip:
     def _may_have(self, node: NodeId, entry: StatementEntry) -> bool:
         """Return whether it is safe to send a statement to a neighbour.
 
-        Release 0.1.0 closes the link when it receives a statement of an unknown kind, so such
-        statements go only to neighbours that advertise the `CARRY` feature. A node that is not a
-        transit node keeps the hop-limited statements of others off its planned links.
+        Some kinds go only to a neighbour whose presence is known, and has the `CARRY` feature. That
+        includes nodes that are too old for work, since they must still receive revocations. A node
+        that is not a transit node keeps the hop-limited statements of others off its planned links.
         """
         if not self._scope.is_transit and entry.hops != HOPS_EVERYWHERE:
             return entry.statement.author == self._me or not self._peers[node].planned
@@ -715,7 +715,7 @@ class Gossip:
         if isinstance(entry.statement.body, Beacon) and author != self._me:
             is_planned = self._peers[node].planned
             return not is_planned or self._scope.relays_beacon(author, node, author in self._peers)
-        if not isinstance(entry.statement.body, _NEED_CARRY):
+        if not isinstance(entry.statement.body, _NEED_PRESENCE):
             return True
         return CARRY in self._table.features(node)
 

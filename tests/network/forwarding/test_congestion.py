@@ -282,9 +282,7 @@ def test_streams_and_durable_packets_keep_to_one_path(more):
     assert first_hops(linked(A, DIAMOND), 20, 50, **more) == "B" * 20
 
 
-@pytest.mark.parametrize(
-    ("features", "count"), [((OLDEST_PEER,), 4), ((), 0)], ids=["recent", "too old"]
-)
+@pytest.mark.parametrize(("features", "count"), [((OLDEST_PEER,), 4), ((), 0)])
 def test_a_relay_tells_only_a_source_that_understands_it_of_its_queue(features, count):
     """The queue counts as persistent from the seventh packet, and three packets exceed 32 KiB."""
     harness = linked(B)

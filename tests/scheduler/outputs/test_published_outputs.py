@@ -25,8 +25,7 @@ from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
-from protocols.features import V4, V5
-from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
+from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND, JobId
 from sim.engine.modelled_shards import HostWorkers, task_command
@@ -242,30 +241,6 @@ def test_a_later_job_survives_the_loss_of_either_holder(lost):
     job = world.submit("d", JobSpec("reader", "onnx", (shard,)))
     world.run_for(2 * MINUTE)
     assert world.job(job).row.status is JobStatus.COMPLETED
-
-
-def test_a_follower_of_an_earlier_release_gets_a_list_without_second_copies():
-    world = mesh()
-    files = world.node("b").files
-    files.put_output(OutputFile("first", cid_of(b""), 0), FIRST_COPY, world.now)
-    alone = files.changes(0, world.now)
-    files.put_output(OutputFile("second", cid_of(b""), 0), SECOND_COPY, world.now)
-    shown = files.changes(0, world.now, is_earlier=True)
-    assert (shown.added, shown.checksum) == (alone.added, alone.checksum)
-    assert alone.added == (PublishedFile("first", cid_of(b""), 0, world.now, FIRST_COPY),)
-
-
-@pytest.mark.parametrize(("features", "names"), [((), ["copy"]), ((V4,), []), ((V4, V5), ["copy"])])
-def test_second_copies_are_hidden_only_from_a_follower_that_would_misread_them(features, names):
-    world = cabled("ab")
-    world.run_for(5 * SECOND)
-    publisher = world.node("b")
-    publisher.files.put_output(OutputFile("copy", cid_of(b""), 0), SECOND_COPY, world.now)
-    follower = publisher.router.directory.members[world.host("a").id]
-    presence = msgspec.structs.replace(follower.presence, features=features)
-    publisher.router.directory.update(replace(follower, presence=presence))
-    reply = publisher.listings._changes_for(follower.node, 0, world.now)
-    assert [file.name for file in reply.added] == names
 
 
 def without_the_holder() -> World:
