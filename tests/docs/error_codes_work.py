@@ -420,8 +420,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Send it again unless it has been read. Upgrade a sender of release 0.5.0 or earlier.",
         ),
         "stream-unsafe": (
-            "The sender was restored from a backup that is ahead of its clock, and a receiver of "
-            "release 0.5.0 or earlier could discard the letter unnoticed.",
+            "The sender was restored from a backup that is ahead of its clock, and a receiver that "
+            "is too old could discard the letter unnoticed.",
             "Check the sender's clock, upgrade the receiver, or send the letter without a stream.",
         ),
         "share-full": (
@@ -576,7 +576,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Start the target server.",
         ),
         "node-too-old": (
-            "The other node runs a release that lacks streams, renewals or a chat feature.",
+            "The other node runs a release that is too old for this request.",
             "Upgrade that node. Relays need no upgrade.",
         ),
         "stream-closed": ("The other end closed the stream.", "Reconnect."),

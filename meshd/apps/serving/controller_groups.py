@@ -294,7 +294,7 @@ class _MeshView:
         return running.deployment.spec.id == self.deployment.spec.id
 
     def can_stand_by(self, node: NodeId) -> bool:
-        return self.coverage_reader.is_able(node) and not self._rules.permanent_refusal(node)
+        return self.coverage_reader.is_able(node) and self._rules.may_control(node)
 
     def candidates(self) -> Iterator[NodeId]:
         """Yield the nodes of the replicas, which have the blobs, and then the nearest nodes.

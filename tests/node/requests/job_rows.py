@@ -19,6 +19,7 @@ from meshd.node.requests import (
     job_retry,
     job_submission,
 )
+from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
 from protocols.jobspec import Limits, OutputsOf, PlacementSpec, ShardSpec
@@ -274,10 +275,16 @@ async def python_that_no_node_has(mesh):
     return await submit(mesh, python="3.99")
 
 
-@row("no-candidates", "lacks job.publish")
-async def sink_of_an_earlier_release(mesh):
-    mesh.patch(job_admission, "missing_features", lambda router, node, features: features)
-    return await submit(mesh, publish="tiles", sink=mesh.id_of("a"))
+@row("no-candidates", "upgrade it, or choose another sink")
+async def sink_that_is_too_old(mesh):
+    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
+    return await submit(mesh, sink=mesh.id_of("a"))
+
+
+@row("no-candidates", "upgrade it, or leave it out")
+async def job_on_a_node_that_is_too_old(mesh):
+    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
+    return await submit(mesh, placement=PlacementSpec(nodes=(mesh.id_of("a"),)))
 
 
 # --- following and reuse --------------------------------------------------------------------------

@@ -21,6 +21,7 @@ from meshd.core.operator_requests import (
 )
 from meshd.daemon.node_names import NodeNames
 from meshd.node.requests import services, standing
+from meshd.routing.directory import Directory
 from protocols.errors import ProtocolError
 from protocols.jobspec import Limits, OutputsOf, PlacementSpec
 from protocols.outage import PlannedOutage
@@ -116,9 +117,9 @@ async def standing_job_that_is_too_wide(mesh):
     return await stand(mesh, limits=Limits(cores=3))
 
 
-@row("no-candidates", "its release is older than 0.4.0")
+@row("no-candidates", "upgrade it, or leave it out")
 async def standing_job_on_an_old_release(mesh):
-    mesh.patch(standing, "missing_features", lambda router, node, features: features)
+    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
     return await stand(mesh)
 
 

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.node.requests import residents
+from meshd.routing.directory import Directory
 from meshd.scheduler.residents import origin
 from protocols.jobspec import JobSpec, ResidentSpec, ShardSpec
 from tests.node.requests.job_calls import submit
@@ -34,6 +35,12 @@ async def job_that_is_resident(mesh):
 @row("disk-full", "no room")
 async def resident_on_a_full_disk(mesh):
     mesh.assume(store_refusal=FULL_DISK)
+    return await start(mesh)
+
+
+@row("no-candidates", "upgrade it, or leave it out")
+async def resident_on_a_node_that_is_too_old(mesh):
+    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
     return await start(mesh)
 
 

@@ -85,6 +85,10 @@ class HostRules:
         placement = self._constraints.placement
         return bool(self._checks.position_reason(placement, node, now, now + lead_ns))
 
+    def may_control(self, node: NodeId) -> bool:
+        """Return whether a node may keep a copy of the model, as its controller or a standby."""
+        return not self.permanent_refusal(node)
+
     def spread_groups(self, nodes: Iterable[NodeId]) -> dict[NodeId, object]:
         """Return the orbital plane or the operator of each node, or nothing without `spread`."""
         placement = self._constraints.placement
