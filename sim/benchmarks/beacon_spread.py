@@ -57,7 +57,7 @@ class BeaconSpread:
             return
         publisher = self._publishers[node]
         load = self._bidders[node].current_load(now)
-        for effect in publisher.update(load, now, self._gap_ns, may_hold=lambda: True):
+        for effect in publisher.update(load, now, self._gap_ns):
             assert isinstance(effect, Publish) and isinstance(effect.body, Beacon)
             self._publish(node, effect.body, now)
         due = publisher.publish_at

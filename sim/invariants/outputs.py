@@ -12,7 +12,6 @@ from meshd.scheduler.jobs.attempts import first_id, next_attempt_id
 from meshd.scheduler.jobs.outputs.second_copies import COPY_MISSING
 from meshd.scheduler.jobs.outputs.unsettled import PUBLICATION_ROW, UnsettledOutputs
 from meshd.scheduler.jobs.states import JobStatus, JobView
-from protocols import abilities
 from protocols.files import FIRST_COPY, SECOND_COPY, OutputFile, PublishedFile
 from protocols.types import MINUTE, Cid, Instant, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
@@ -182,7 +181,7 @@ def _check_surplus(name: str, holders: list[Host]) -> None:
         if maker is None or copies.get(maker) != FIRST_COPY:
             continue
         is_replaced = nodes[maker].files.other_holder(name) in nodes.keys() - {host.id}
-        if is_replaced and node.router.directory.supports(maker, abilities.LOSS_REPAIR):
+        if is_replaced and node.router.directory.knows(maker):
             is_asking = maker in node.publications.surplus.retries
             require(is_asking, "a surplus copy of an output is removed", host.name, name)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from meshd.node.subscribers import Part
 from meshd.scheduler.replication.sleep import SLEEP_MAX_NS
-from protocols import abilities
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
 
@@ -17,7 +16,7 @@ class WatchfulSleep(Invariant):
     def after_event(self, host: Host, step: Step) -> None:
         node = host.running
         directory = node.router.directory
-        groups = [replica.sleep for replica in node.scheduler.replicator.sleeping()]
+        groups = [replica.sleep for replica in node.scheduler.replicator.idle.sleeping()]
         groups += [service.sleep for service in node.guarded.view()]
         for group in groups:
             for peer, pause in group.pauses.items():
@@ -26,7 +25,7 @@ class WatchfulSleep(Invariant):
                 is_trusted = peer not in directory.verdicts and pause.epochs == epochs
                 require(is_trusted, "a suspicion or a restart wakes a Raft group", *about)
                 others = group.raft.others
-                can_sleep = all(directory.supports(n, abilities.SLEEPING_GROUPS) for n in others)
-                require(can_sleep, "a group with an earlier release stays awake", *about)
+                can_sleep = all(map(directory.knows, others))
+                require(can_sleep, "a group with an unknown member stays awake", *about)
                 latest = step.local_time + group.raft.pace.stretch(SLEEP_MAX_NS)
                 require(pause.until <= latest, "the sleep of a Raft group ends", *about)

@@ -60,8 +60,8 @@ JOBS = (
         "meshd.scheduler.jobs:ENDED_REPLICAS_MAX",
     ),
     Limit(
-        "running jobs that a coordinator gives one guardian of release 0.4.0",
-        "meshd.scheduler.jobs:EARLIER_GUARDIAN_JOBS_MAX",
+        "running jobs that a coordinator gives one guardian whose presence it lacks",
+        "meshd.scheduler.jobs:UNKNOWN_GUARDIAN_JOBS_MAX",
     ),
     Limit("one sleep of an idle Raft group", "meshd.scheduler.replication:SLEEP_MAX_NS", "ns"),
     Limit(

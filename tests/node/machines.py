@@ -18,18 +18,18 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.power.supply import Mains, PowerSupply
-from protocols.abilities import RUN_REPORTS
+from protocols.features import NODE_FEATURES
 from protocols.record import Presence
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.core.trust.trust_policies import open_trust
 
 
-def lone_context(me: NodeId, taking_run_reports: Iterable[NodeId] = ()) -> NodeContext:
+def lone_context(me: NodeId, known: Iterable[NodeId] = ()) -> NodeContext:
     """Return the context of a node without links, which knows only the given members."""
     context = new_context(PlanRouter(me))
-    for node in taking_run_reports:
-        presence = Presence(node, "", (), features=(RUN_REPORTS.feature,))
+    for node in known:
+        presence = Presence(node, "", (), features=NODE_FEATURES)
         context.directory.unlisted[node] = Member(node, presence, 0)
     return context
 
@@ -49,14 +49,15 @@ def new_runner(
 ) -> ShardRunner:
     me = context.me
     keys = modelled_signer(me), modelled_verifier()
+    loads = LoadTable(me, context.router)
     return ShardRunner(
         context,
         policy=policy,
         trust=trust or open_trust(me),
         supply=supply or Mains(),
         receipts=ReceiptSigner(me, *keys, context.pins.take_byte_hops),
-        gaps=LoadTable(me, context.router).gaps,
-        forecast_end=lambda now: None,
+        gaps=loads.gaps,
+        forecast_end=loads.forecast_end,
     )
 
 

@@ -35,7 +35,6 @@ from meshd.scheduler.jobs.removal_log import RemovalLog, RemovedAttempt
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
 from meshd.scheduler.placement.messenger import JOB_PORT
-from protocols import abilities
 from protocols.codecs import JOB
 from protocols.guard import AppendRows, RaftMessage, RequestVote
 from protocols.job import REMOVED_AT_ONCE_MAX, JobMessage, JobsRemoved, RemoveJobs, Requester
@@ -180,7 +179,7 @@ class JobRemovals:
         return is_responsible and self._has_say(self._me, views)
 
     def _has_say(self, node: NodeId, views: list[JobView]) -> bool:
-        """Judge a node by a job's earliest attempt, since release 0.5.0 lets any leader retry."""
+        """Judge a node by a job's earliest attempt, since a retry's home may be any leader."""
         return self._ownership.has_say(node, views[0].row.home, views[0].row.owner)
 
     def results(self, job: JobId) -> list[ResultRow]:
@@ -321,14 +320,11 @@ class JobRemovals:
         return effects
 
     def _send(self, node: NodeId, now: Instant) -> list[Effect]:
-        """Send a node its oldest removals. An earlier release gets them once it is upgraded."""
-        supports = self._router.directory.supports
-        pending = self._pending[node] if supports(node, abilities.JOB_REMOVAL) else {}
+        """Send a node its oldest removals."""
+        pending = self._pending[node]
         jobs = tuple(islice((j for j in pending if isinstance(j, str)), REMOVED_AT_ONCE_MAX))
-        folders_max = REMOVED_AT_ONCE_MAX if supports(node, abilities.OUTPUT_REMOVAL) else 0
-        folders = tuple(
-            islice((j.folder for j in pending if isinstance(j, OutputsIn)), folders_max)
-        )
+        outputs = (j.folder for j in pending if isinstance(j, OutputsIn))
+        folders = tuple(islice(outputs, REMOVED_AT_ONCE_MAX))
         if not jobs and not folders:
             return self.retries.send(node, [node], None, now)
         by = tuple(self.log.by_job.get(job, Requester(self._me)) for job in jobs)

@@ -17,7 +17,6 @@ from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.placement.messenger import JobMessenger
-from protocols.abilities import RUN_QUERIES
 from protocols.job import LogOutput
 from protocols.packet_labels import PacketLabel
 from protocols.runs import REPORTED_RUNS_MAX, TAIL_BYTES_MAX, AskRuns, ReportedRun, RunsReport
@@ -132,9 +131,7 @@ class RunQueries:
         report = RunsReport(
             question.job, question.shard, question.tails, None, tuple(reported), is_cut, others
         )
-        directory = self._router.directory
-        outdated = tuple(node for node in others if not directory.supports(node, RUN_QUERIES))
-        return [self._messenger.send(asker, replace(report, outdated=outdated or None), now)]
+        return [self._messenger.send(asker, report, now)]
 
     def _runs(self, asker: NodeId, question: AskRuns, now: Instant) -> dict[str, ReportedRun]:
         """Return the runs here that a question covers and its sender may see, by their ids."""

@@ -78,7 +78,6 @@ from meshd.scheduler.jobs.identity import (
     JOB_EXISTS,
     identity_of,
 )
-from meshd.scheduler.jobs.job_ids import IdKind, parse_id
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
@@ -95,7 +94,6 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.sunlight import supply_of
 from meshd.scheduler.power.solar_supply import CRAFT_ROW
 from meshd.scheduler.zones.directory import ZoneDirectory
-from protocols import abilities
 from protocols.certificate import CertificateRevocation, Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
@@ -289,7 +287,7 @@ class Scheduler:
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
     def _new_runner(self, context: NodeContext, policy: WorkPolicy) -> ShardRunner:
-        runner = ShardRunner(
+        return ShardRunner(
             context,
             policy=policy,
             trust=self._trust,
@@ -298,8 +296,6 @@ class Scheduler:
             gaps=self.gaps,
             forecast_end=self.loads.forecast_end,
         )
-        runner.beacon_publisher.may_hold_long = self.loads.may_hold_beacons_long
-        return runner
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
         """Return the handlers by message type. Any other type is a report on a shard."""
@@ -356,20 +352,8 @@ class Scheduler:
         return self.catalogue.find(job)
 
     def identity_for(self, job: JobId, now: Instant) -> JobId:
-        """Return the identity under which to submit a job whose id a user has chosen.
-
-        While nodes of earlier releases take part, it is the bare id, because they would show an
-        identity to their users. Guardians then refuse a second job with that id.
-        """
-        directory = self._router.directory
-        earlier = directory.lacking(abilities.JOB_IDENTITIES)
-        is_mixed = any(node not in directory.suspects for node in earlier)
-        # A node of an earlier release may still have the results of a removed job with this id.
-        is_used = self.removals.awaited(job) or self.removals.was_removed(job, self._me)
-        is_free = (
-            self.catalogue.find(job) is None and not is_used and parse_id(job).kind is IdKind.USER
-        )
-        return job if is_mixed and is_free else identity_of(job, self._me, now)
+        """Return the identity under which to submit a job whose id a user has chosen."""
+        return identity_of(job, self._me, now)
 
     def _coordinated(self, job: JobId) -> ActiveJob | None:
         return self.coordinator.store.jobs.get(job)
@@ -474,7 +458,7 @@ class Scheduler:
 
     def _review_idle(self, now: Instant) -> None:
         """Show a new verdict, presence or route to the parts that have no timer to notice it."""
-        self.replicator.review_sleep(now)
+        self.replicator.idle.review_sleep(now)
         self.coordinator.leases.grants.resting.review(now)
 
     def _on_clock_jump(self, by_ns: Duration) -> None:
@@ -486,7 +470,7 @@ class Scheduler:
 
     def _beacon(self, now: Instant) -> list[Effect]:
         gap_ns = self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS)
-        return self.runner.beacon(now, gap_ns, self.loads.may_hold_beacons)
+        return self.runner.beacon(now, gap_ns)
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         coordinator = self.coordinator
@@ -591,13 +575,9 @@ class Scheduler:
         if replica is None or self._coordinated(job) is not None:
             by = None if user is None else Requester(self._me, user)
             return self.coordinator.cancel(job, now, by)
-        self.replicator.rouse(job, now)
+        self.replicator.idle.rouse(job, now)
         request = CancelRequest(job, replica.raft.hard_state.ends_at, user)
-        nodes = (
-            node
-            for node in replica.raft.others
-            if self._router.directory.supports(node, abilities.CANCEL_REQUESTS)
-        )
+        nodes = (node for node in replica.raft.others if self._router.directory.knows(node))
         return [self._messenger.send(node, request, now) for node in nodes]
 
     def _on_cancel_request(
@@ -751,7 +731,7 @@ class Scheduler:
         return handler(source, message, now)
 
     def _on_ready(self, source: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
-        if self._is_fetching(source, ready):
+        if self._is_fetching(ready):
             pending = ResultUnavailable(ready.job, ready.shard, ready.epoch, STILL_FETCHING)
             return [self._messenger.send(source, pending, now)]
         if self.removals.is_late(ready.job, ready.home or source, now):
@@ -774,10 +754,8 @@ class Scheduler:
                 return replace(message, until=clocks.local_time(source, message.until))
         return message
 
-    def _is_fetching(self, leader: NodeId, ready: ResultReady) -> bool:
-        """Return whether a coordinator repeats an announcement, and can be asked for patience."""
+    def _is_fetching(self, ready: ResultReady) -> bool:
+        """Return whether a coordinator repeats the announcement of a result being fetched."""
         known = self.sink.expected.get((ready.job, ready.result))
         is_repeated = known and (known[1].shard, known[1].epoch) == (ready.shard, ready.epoch)
-        return bool(is_repeated) and self._router.directory.supports(
-            leader, abilities.RESULT_PROGRESS
-        )
+        return bool(is_repeated)

@@ -52,7 +52,6 @@ from meshd.scheduler.placement.request import (
 )
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
 from meshd.scheduler.placement.widening import CANDIDATES_PER_SHARD, free_slots, is_worth_widening
-from protocols import abilities
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.features import V4_WORK_S_MAX
 from protocols.job import Bid, Probe
@@ -217,9 +216,7 @@ class ResourceBroker:
             )
         day_ns = V4_WORK_S_MAX * SECOND
         is_short = max(probe.work_ns, probe.hold_ns) <= day_ns
-        if is_short or self.transfer_costs.router.directory.supports(
-            node, abilities.LONG_RUN_TIMES
-        ):
+        if is_short or self.transfer_costs.router.directory.knows(node):
             return probe
         return msgspec.structs.replace(
             probe, work_ns=min(probe.work_ns, day_ns), hold_ns=min(probe.hold_ns, day_ns)

@@ -19,7 +19,7 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.routing.outages import FOREVER
 from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.eligibility import offers_kind
+from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
@@ -145,7 +145,8 @@ class PlacementConstraints:
         self, spec: JobSpec, work: JobSpec | StageSpec | None = None
     ) -> Callable[[NodeId], str]:
         """Return a function that gives one node's reason as in `permanent_reasons`, or ""."""
-        return partial(_first_reason, self._fixed_checks(spec, work or spec), start=0, end=0)
+        checks = [self._release, *self._fixed_checks(spec, work or spec)]
+        return partial(_first_reason, checks, start=0, end=0)
 
     def position_reason(self, spec: PlacementSpec, node: NodeId, now: Instant, end: Instant) -> str:
         """Return why a node violates the region or sunlight constraint before `end`, or ""."""
@@ -204,6 +205,10 @@ class PlacementConstraints:
             else:
                 yield lambda node, start, end: "its position is unknown: no orbits are loaded"
 
+    def _release(self, node: NodeId, start: Instant, end: Instant) -> str:
+        """Check that a node is not too old. `LoadTable` never lists such a node as a candidate."""
+        return TOO_OLD if self._router.directory.is_too_old(node) else ""
+
     def _slots(self, limits: Limits, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a node has as many slots as a shard has cores."""
         slots = slots_of(self._router, node)
@@ -238,7 +243,7 @@ class PlacementConstraints:
             if memory_in(member.presence.features).size_mb >= work.limits.reservation_mb
             and (idle := member.presence.idle) is not None
             and offers_kind(idle, work.kind, is_own=node == directory.me)
-            and not directory.is_gone(node)
+            and not (directory.is_gone(node) or directory.is_too_old(node))
             and not (needs_orbit and directory.satellite(node) is None)
             and not _first_reason(checks, node, 0, 0)
         )

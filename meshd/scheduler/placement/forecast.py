@@ -14,9 +14,7 @@ from meshd.routing.route_rates import measured_byte_ns
 from meshd.routing.router import Prediction, Router
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.gaps import REUSE_NS, Gaps
-from meshd.scheduler.placement.messenger import MESSAGE_LIFETIME_NS
 from meshd.scheduler.placement.request import Lot
-from protocols import abilities
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.record import BookedRun
 from protocols.types import HOUR, MINUTE, Cid, Duration, Instant, NodeId
@@ -163,9 +161,6 @@ class Forecast:
         down, so a node that will have no contact gets no shard that others wait for.
         """
         reported_at = self.arrival(node, self.me, ends_at)
-        is_late = reported_at > ends_at + MESSAGE_LIFETIME_NS
-        if is_late and not self.router.directory.supports(node, abilities.REPORTS_ACROSS_GAPS):
-            return reported_at + UNPLANNED_NS  # Its report is lost, and repeated ever more rarely.
         announced_at = self.arrival(self.me, self.sink, reported_at)
         if lot.delivered_bytes <= PUSHED_BYTES_MAX:
             return max(announced_at, self.arrival(node, self.sink, ends_at))

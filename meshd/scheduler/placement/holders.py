@@ -20,7 +20,6 @@ from meshd.routing.router import Router
 from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.request import Blob, Lot
-from protocols import abilities
 from protocols.bounds import HOLDERS_MAX, PUSHED_BYTES_MAX, SOURCED_BLOBS_MAX
 from protocols.job import Source, Sources, Traffic
 from protocols.platforms import best_platform, image_platforms_in, platform_in
@@ -144,9 +143,9 @@ def usable_peers(
     """Return the holders of a blob, besides its origin, from which a node may fetch it.
 
     A node is only sent to holders that came before it, so no two nodes wait for each other. A node
-    of a release before 0.5.0 fetches everything from the origin.
+    whose presence is unknown fetches everything from the origin.
     """
-    if not holders or not router.directory.supports(node, abilities.PEER_SOURCES):
+    if not holders or not router.directory.knows(node):
         return []
     suspects = router.directory.suspects
     earlier = takewhile(lambda holder: holder != node, holders)

@@ -91,8 +91,6 @@ class BeaconPublisher:
         """Whether the last beacon cut a hold time short, and is sent twice in case it is lost."""
         self._steady_since: Instant = 0
         """The time from which all beacons have had a hold time and as many running shards."""
-        self.may_hold_long: Callable[[], bool] = lambda: False
-        """Returns whether all other nodes honour `LASTING_HOLD_MAX_NS`."""
 
     @property
     def reports_power(self) -> bool:
@@ -131,7 +129,6 @@ class BeaconPublisher:
         now: Instant,
         gap_ns: Duration = BEACON_GAP_NS,
         predict: Callable[[Instant], PowerForecast | None] | None = None,
-        may_hold: Callable[[], bool] = lambda: False,
     ) -> list[Effect]:
         """Return an effect that publishes `current` if a beacon is due. Call after every event.
 
@@ -139,10 +136,9 @@ class BeaconPublisher:
         if that is sooner. If `gap_ns` exceeds the period, the period is stretched to cover it.
 
         Args:
-            predict: Returns the node's power forecast, or None if it may not or need not send one.
+            predict: Returns the node's power forecast, or None if it need not send one.
                 It is given only while the node has no work. The first beacon after work has no
                 forecast, because more work often follows at once.
-            may_hold: Returns whether all other nodes understand a hold time.
         """
         if self._last is not None and (forecast := self._last.forecast):
             has_ended = now >= forecast[-1].at
@@ -155,14 +151,13 @@ class BeaconPublisher:
             self.publish_at = None
             return []
         due = self.publish_at
-        is_honoured = self.may_hold_long if self._hold_ns > BEACON_HOLD_MAX_NS else may_hold
-        if due is None or self._has_changed(current) or (self._hold_ns and not is_honoured()):
+        if due is None or self._has_changed(current):
             soonest = self._published_at + gap_ns
             due = soonest if due is None else min(due, soonest)
         self.publish_at = due
         if due > now:
             return []
-        self._set_hold(current, now, may_hold)
+        self._set_hold(current, now)
         periods = -(-gap_ns // BEACON_PERIOD_NS)
         self.publish_at = now - now % BEACON_PERIOD_NS + periods * BEACON_PERIOD_NS + self._hold_ns
         if predict and self._was_idle and (forecast := predict(now)):
@@ -184,7 +179,7 @@ class BeaconPublisher:
         ttl_ns = max(BEACON_TTL_NS, left_ns, self._held_until - now + BEACON_TTL_NS)
         return Publish(current, ttl_ns, anew=anew)
 
-    def _set_hold(self, current: Beacon, now: Instant, may_hold: Callable[[], bool]) -> None:
+    def _set_hold(self, current: Beacon, now: Instant) -> None:
         """Choose the hold time of the beacon that is about to be published.
 
         It is the predicted wait in whole periods, so that repeated beacons still share frames. A
@@ -198,13 +193,13 @@ class BeaconPublisher:
         self._must_repeat = self._held_until > now + BEACON_PERIOD_NS and current != last
         if not self._hold_ns or last is None or last.running != current.running:
             self._steady_since = now
-        is_lasting = now - self._steady_since >= 2 * LASTING_HOLD_MAX_NS and self.may_hold_long()
+        is_lasting = now - self._steady_since >= 2 * LASTING_HOLD_MAX_NS
         hold_max_ns = LASTING_HOLD_MAX_NS if is_lasting else BEACON_HOLD_MAX_NS
         self._hold_ns = 0
         is_steady = current.wait_ns >= BEACON_PERIOD_NS and not current.queued
         if is_steady and now >= self._may_hold_from and is_routine(current, self._known):
             hold_ns = round(current.wait_ns / BEACON_PERIOD_NS) * BEACON_PERIOD_NS
-            self._hold_ns = min(hold_ns, hold_max_ns) if may_hold() else 0
+            self._hold_ns = min(hold_ns, hold_max_ns)
         earlier = min(self._held_until, now + LASTING_HOLD_MAX_NS)  # The clock may have gone back.
         self._held_until = max(earlier, now + self._hold_ns) if self._hold_ns else earlier
 

@@ -26,7 +26,7 @@ from meshd.scheduler.placement.candidates import (
     DelayBetween,
     Longs,
 )
-from meshd.scheduler.placement.eligibility import offers_kind
+from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.horizon import LoadHorizon
@@ -40,7 +40,6 @@ from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
 from meshd.scheduler.placement.slots import STOP_NS
 from meshd.scheduler.placement.speeds import NodeSpeeds
-from protocols import abilities
 from protocols.bounds import SPEED_MIN
 from protocols.job import Bid
 from protocols.record import Beacon, BookedRun
@@ -72,8 +71,6 @@ class LoadTable:
         self._wide_asks: dict[NodeId, int] = {}
         """The id of the latest probe for wide shards that was sent to each node."""
         self._suspended: dict[NodeId, Instant] = {}
-        self._lacking: dict[abilities.Ability, list[NodeId]] = {}
-        """The members that lack each ability, cached until the members change."""
         self.reputation = Reputation()
         self.speeds = NodeSpeeds()
         self.local_health = router.local_health
@@ -93,7 +90,6 @@ class LoadTable:
     def load_roster(self, roster: Roster) -> None:
         """Adopt the idle loads that the roster lists, and discard all cached assessments."""
         self._reports.load_roster(roster)
-        self._lacking = {}
         self._search.clear()
 
     def set_idle_beacon(self, author: NodeId, idle: Beacon | None, issued_at: Instant) -> None:
@@ -102,7 +98,6 @@ class LoadTable:
         None removes the idle load, unless the roster lists one for the node.
         """
         self._search.reassess(author)
-        self._lacking = {}
         self._reports.set_idle(author, idle, issued_at)
         if idle is not None:
             self._lift_suspension(author, issued_at)
@@ -223,7 +218,6 @@ class LoadTable:
 
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
-        self._lacking = {}
         self._wide_asks.pop(node, None)
         self._bookings.pop(node, None)
         self.shared.forget(node)
@@ -262,33 +256,14 @@ class LoadTable:
         entry = self._reports.idle(node)
         return entry[0] if entry else None
 
-    def forecast_end(self, now: Instant) -> Instant | None:
+    def forecast_end(self, now: Instant) -> Instant:
         """Return the time up to which this node may forecast its power instead of reporting it.
 
-        The result is None while a member that is not declared dead runs a release before 0.5.0,
-        which would take the silence for ample power. Otherwise it is the same for all nodes, so
-        that their renewals share frames.
+        It is the same for all nodes, so that their renewals share frames.
         """
-        if not self._all_support(abilities.POWER_FORECASTS):
-            return None
         span_ns = FORECAST_SPAN_NS if self._router.gossip_hops is None else FORECAST_GRID_NS
         soonest = now + span_ns // 2
         return soonest - soonest % -span_ns
-
-    def may_hold_beacons(self) -> bool:
-        """Return whether this node may give its beacons a hold time instead of repeating them."""
-        return self._all_support(abilities.HELD_BEACONS)
-
-    def may_hold_beacons_long(self) -> bool:
-        """Return whether that hold time may exceed a minute."""
-        return self._all_support(abilities.LASTING_BEACONS)
-
-    def _all_support(self, ability: abilities.Ability) -> bool:
-        """Return whether every member that is not declared dead has an ability."""
-        directory = self._router.directory
-        if ability not in self._lacking:
-            self._lacking[ability] = directory.lacking(ability)
-        return all(directory.verdicts.get(node) == "gone" for node in self._lacking[ability])
 
     def lacks_power(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has reported that its battery or heat lets no shard start now."""
@@ -464,7 +439,7 @@ class LoadTable:
         own = self._bookings.get(node.node, {})
         priorities = [booking.priority for booking in own.values()]
         beacon = None if node.is_away else self._reports.current(node.node, now)[0]
-        displaces = self._router.directory.supports(node.node, abilities.PREEMPTION)
+        displaces = self._router.directory.knows(node.node)
         is_owed = counts_fair_share and (request.is_owed or len(own) < OWED_ROOM)
         priority = request.spec.priority
         return ranked(node, beacon, priorities, priority, displaces=displaces, is_owed=is_owed)
@@ -561,6 +536,8 @@ class LoadTable:
         self, node: NodeId, beacon: Beacon, kind: str, now: Instant, *, checked: bool
     ) -> str:
         """Return why a node with this load gets no work of `kind`, or "" if it may."""
+        if self._router.directory.is_too_old(node):
+            return TOO_OLD
         if not offers_kind(beacon, kind, is_own=node == self._me and kind in self._own_kinds):
             return f"it does not run work of kind {kind!r}" if beacon.slots else "it takes no work"
         if not checked and not self.reputation.trusts(node, now):

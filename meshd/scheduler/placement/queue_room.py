@@ -33,7 +33,7 @@ def ranked(
     Args:
         beacon: The node's load, or None if the node is out of contact.
         booked: The priority of each shard that this coordinator has on the node.
-        displaces: Whether the node hands back queued shards to make room, unlike release 0.4.0.
+        displaces: Whether the node is known to hand back queued shards to make room.
         is_owed: Whether the shard's user has had much less of the node than others.
     """
     lower = max(0, sum(each < priority for each in booked) - node.slots)

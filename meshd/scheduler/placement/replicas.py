@@ -39,7 +39,7 @@ def choose_replicas(
     """Return the nodes that could replicate a job's state, best first.
 
     Only nodes that accept remote work and are in `STEADY` contact at every sampled time qualify,
-    and none behind a link below `REPLICA_RATE_MIN_BPS`. These criteria rank them, in order:
+    and none that is too old or behind a link below `REPLICA_RATE_MIN_BPS`. They rank as follows:
 
     1. Continuously connected nodes come before nodes with short gaps, such as handovers.
     2. Satellites come before ground stations. A ground station depends on the satellite above it,
@@ -58,7 +58,7 @@ def choose_replicas(
         for node, (beacon, _) in loads.view(now).items()
         if node not in taken and node != me and beacon.kinds
         if node in delays and not STEADY.is_gap(delays[node])
-        if node not in router.directory.suspects
+        if node not in router.directory.suspects and not router.directory.is_too_old(node)
         if rates.slowest_bps(node, now) >= REPLICA_RATE_MIN_BPS
     ]
     if not near:

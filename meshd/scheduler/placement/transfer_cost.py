@@ -21,7 +21,6 @@ from meshd.scheduler.placement.candidates import CandidateTable
 from meshd.scheduler.placement.fetches import FetchSchedule, HolderRoutes, Holders, Mask
 from meshd.scheduler.placement.forecast import ASSUMED_NS_A_BYTE, UNPLANNED_NS, Booking
 from meshd.scheduler.placement.request import Blob, Lot
-from protocols import abilities
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.jobspec import JobSpec, StageSpec
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
@@ -142,7 +141,7 @@ class TransferCosts:
             needs=needs,
             in_orbit=in_orbit,
             asks_peers=np.array(
-                [router.directory.supports(node, abilities.PEER_SOURCES) for node in nodes],
+                [router.directory.knows(node) for node in nodes],
                 np.bool_,
             ),
             holders=self._holders(lots, bookings, now),

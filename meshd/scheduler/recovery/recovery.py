@@ -50,7 +50,6 @@ from meshd.scheduler.placement.constraints import operator_of
 from meshd.scheduler.recovery.answers import find_jobs, read_record
 from meshd.scheduler.recovery.restored_rows import RESTORED_ROW, as_unknown
 from meshd.scheduler.replication.state import END_KEY
-from protocols import abilities
 from protocols.bounds import SPLIT_PARTS_MAX
 from protocols.codecs import GUARD, RECOVERY
 from protocols.errors import ProtocolError
@@ -119,8 +118,7 @@ class JobRecovery:
     def may_be_running_at(self, job: JobId) -> list[NodeId]:
         """Return the guardians and sinks that may know of an unfinished attempt at a restored job.
 
-        Even a job that has ended in the backup may have been retried since. A node whose release
-        cannot answer is left out.
+        Even a job that has ended in the backup may have been retried since.
         """
         inquiry = self._inquiries.get(job)
         view = self._scheduler.catalogue.latest_attempt(job) if inquiry else None
@@ -130,7 +128,7 @@ class JobRecovery:
         nodes = {node for node in self._answered if node in named and self._batch(node)}
         if self._is_unknown(view.job):
             nodes.update(inquiry.sources)
-        return sorted(nodes.difference(self._router.directory.lacking(abilities.JOB_RECOVERY)))
+        return sorted(nodes)
 
     def may_have_unknown_guardians(self, job: JobId) -> bool:
         """Return whether a restore may have hidden guardians of a job from its removal here."""
@@ -241,7 +239,7 @@ class JobRecovery:
         """Return whether a node may know these messages. In a lattice, few nodes are known."""
         if node not in self._router.directory.members:
             return self._scheduler.host is not None
-        return self._router.directory.supports(node, abilities.JOB_RECOVERY)
+        return self._router.directory.knows(node)
 
     def _may_guard(self, node: NodeId, row: JobRow) -> bool:
         """Return whether a job's `placement.operator` lets a node report on its state."""

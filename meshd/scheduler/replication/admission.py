@@ -40,11 +40,11 @@ class GuardianAdmission:
 
     # --- a follower without a record --------------------------------------------------------------
 
-    def must_refuse(self, leader: NodeId, append: AppendRows) -> bool:
-        """Return whether a leader of an earlier release would count a provisional copy."""
+    def must_refuse(self, append: AppendRows) -> bool:
+        """Return whether a leader that quotes no incarnations would count a provisional copy."""
         voters = (*append.members, *append.before)
         is_counted = self.me in voters and self.me not in (append.absent or ())
-        return append.admits is None and is_counted and self.config.lists_absent(leader)
+        return append.admits is None and is_counted
 
     def is_admitted_by(self, append: AppendRows, state: HardState) -> bool:
         """Return whether an append that was not refused admits this node, which now has `state`."""

@@ -32,8 +32,6 @@ class RaftConfig:
     """A number that this node has never used before it last lost or deleted the record."""
     founders: Callable[[], Mapping[NodeId, Incarnation]]
     """Returns the incarnations that the first members had before the group existed."""
-    lists_absent: Callable[[NodeId], bool]
-    """Returns whether a leader lists its absent members, unlike release 0.3.0."""
     is_retiring: Callable[[NodeId, Instant], bool]
     """Returns whether a node is about to leave for good, and so must give up its role."""
     hands_over: bool

@@ -553,7 +553,7 @@ class RaftNode:
         if not self.register.is_starved:
             self._candidacy = None
             self.election_at = now + self.election_timeout_ns(now)
-        if state.acknowledged is None and self.admission.must_refuse(source, append):
+        if state.acknowledged is None and self.admission.must_refuse(append):
             if state.is_provisional:
                 self._forget(output)
             self.hard_state = replace(self.hard_state, ends_at=append.ends_at)

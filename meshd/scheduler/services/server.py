@@ -243,8 +243,8 @@ class CallServer:
         """Add what a guardian knows of the remembered ids, and of guardians that limit them."""
         count, oldest_at = group.ids
         status = replace(status, ids=count, ids_max=SEALED_IDS_MIN, oldest_id_at=oldest_at or 0)
-        old = self._guarded.old_guardians(group)
-        return with_limitation(status, map(self._router.directory.name_of, old)) if old else status
+        names = [*map(self._router.directory.name_of, self._guarded.unknown_guardians(group))]
+        return with_limitation(status, names) if names else status
 
     def _guarded_group(self, call: ServiceCall) -> ServiceGroup:
         """Return the group of a call's service, or raise "no-quorum" if this is no guardian."""
@@ -512,11 +512,11 @@ _HOME_HANDLERS = {
 """The handler of each other verb for a service without guardians."""
 
 
-def with_limitation(status: ServiceStatus, old_guardians: Iterable[str]) -> ServiceStatus:
-    """Add to a status what the guardians with these names prevent, until they are upgraded."""
+def with_limitation(status: ServiceStatus, unknown_guardians: Iterable[str]) -> ServiceStatus:
+    """Add to a status what the guardians with these names prevent while they are unknown."""
     limitation = (
-        f"it remembers only {REQUEST_IDS_MAX} ids, and refuses updates and answers, until you "
-        f"upgrade {', '.join(sorted(old_guardians))}"
+        f"it remembers only {REQUEST_IDS_MAX} ids, and refuses updates and answers, while the "
+        f"release of {', '.join(sorted(unknown_guardians))} is unknown or too old"
     )
     return replace(status, ids_max=REQUEST_IDS_MAX, limitation=abridged(limitation))
 

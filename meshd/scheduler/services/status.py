@@ -9,7 +9,6 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Router
 from meshd.scheduler.placement.succession import PlacePasses
 from meshd.scheduler.services.service import Service
-from protocols import abilities
 from protocols.bounds import TEXT_MAX
 from protocols.jobspec import JobSpec
 from protocols.service import NamedNode, ReportedTenure, ServiceStatus
@@ -46,7 +45,6 @@ def status_of(service: Service, router: Router, passes_of: PassesOf, now: Instan
         message=diagnosis(service, router, passes_of, now),
         tenures=tenures,
         version=row.version or 0,
-        limitation=_limitation(service, router),
     )
 
 
@@ -66,8 +64,6 @@ def diagnosis(service: Service, router: Router, passes_of: PassesOf, now: Instan
         return f"no node is free, so its turn waits behind other work on {host}"
     if row.job is not None or service.due_at > now:
         return ""
-    if row.writes_answers and router.directory.lacking(abilities.TURN_ANSWERS):
-        return "no node that sets $MESHD_ANSWERS is available for its next turn; upgrade the others"
     if service.place is None or not router.geometry.has_orbits:
         return "no node is available to run its next turn"
     passes = passes_of(service, now)
@@ -93,16 +89,6 @@ def _explain(what: str, spec: JobSpec, code: str, message: str) -> str:
     if len(message) > room:
         message = "[...]" + message[-room:]
     return f"{head}: {message}{advice}" if message else head + advice
-
-
-def _limitation(service: Service, router: Router) -> str:
-    """Return a warning if the serving node would not pass the program's answers on, or ""."""
-    node = service.row.node
-    directory = router.directory
-    if node is None or node == directory.me or directory.supports(node, abilities.TURN_ANSWERS):
-        return ""
-    host = directory.name_of(node)
-    return f"{host} sets no $MESHD_ANSWERS until it is upgraded, so the state is the answer"
 
 
 def _advice(spec: JobSpec, code: str) -> str:

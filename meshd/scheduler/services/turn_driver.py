@@ -55,7 +55,7 @@ from meshd.scheduler.services.service import (
 )
 from meshd.scheduler.services.trials import ControlTrial, TurnFailure, UpdateTrial
 from meshd.scheduler.services.turn_hosts import TurnHosts, turn_end
-from protocols.bounds import DEADLINE_S_MAX, TEXT_MAX
+from protocols.bounds import DEADLINE_S_MAX
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, PlacementSpec
@@ -205,10 +205,9 @@ class TurnDriver(ABC, Generic[Driven]):
         self._on_job_ended(service, failure, now)
         if service.is_trying_update:
             return self._end_update(service, failure, now)
-        node = service.job_node
         if answers is not None:
             service.row = replace(service.row, writes_answers=True)
-        elif count and node and self._hosts.sets_answers(node):
+        elif count and service.job_node:
             service.row = replace(service.row, writes_answers=bool(service.row.writes_answers))
         if failure is not None:
             return self._on_program_failed(service, failure, now)
@@ -335,10 +334,6 @@ class TurnDriver(ABC, Generic[Driven]):
         row = service.row
         if not service.requests:
             service.due_at = max(now, min(now, row.stored_at or now) + row.every_ns)
-        if row.writes_answers is None and not self._hosts.sets_answers(trial.node):
-            host = self._router.directory.name_of(trial.node)
-            advice = f"; if the program needs $MESHD_ANSWERS, upgrade {host}, which does not set it"
-            failure = TurnFailure(failure.code, failure.message[: TEXT_MAX - len(advice)] + advice)
         return effects + self._on_refused(service, request, failure, now)
 
     def _fail(self, service: Driven, code: str, now: Instant) -> list[Effect]:

@@ -18,23 +18,18 @@ from meshd.scheduler.placement.succession import (
 from meshd.scheduler.services.service import (
     Service,
 )
-from protocols import abilities
 from protocols.record import Beacon
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
 TURN_MARGIN_NS = SECOND
 """Time that a satellite must stay over the region beyond a turn's estimate to keep serving."""
 
-
-NEWER_HOST_FAILURES_MAX = 3
-"""Number of failed turns after which a program that may write answers also tries older hosts."""
-
 LOAD_LAG_NS = SECOND
 """Time after which a node's beacons show a change of its load, without the light time."""
 
 
 class TurnHosts:
-    """Judges nodes by their passes, outages, releases and loads."""
+    """Judges nodes by their passes, outages and loads."""
 
     def __init__(self, context: NodeContext, scheduler: Scheduler) -> None:
         self._me = context.me
@@ -59,15 +54,13 @@ class TurnHosts:
         ineligible = self._constraints.permanent_reasons(spec, nodes)
         nodes = [node for node in nodes if node not in ineligible]
         nodes = [node for node in nodes if not self._meets_outage(service, node, at)]
-        if service.row.writes_answers:
-            nodes = [node for node in nodes if self.sets_answers(node)]
         if service.place is None:
             far = {each.node for each in candidates if each.is_away}  # Only these need a search.
             in_reach = [node for node in nodes if node not in far or self._is_in_reach(node, now)]
             stays = dict.fromkeys(in_reach or nodes, now + AHEAD_NS + MINUTE)
         else:
             stays = self._overhead(service, nodes, now, at)
-        nodes = service.excluded.preferred(self._prefer_answering(service, stays))
+        nodes = service.excluded.preferred(list(stays))
         stays = {node: stays[node] for node in nodes}
         return self._prefer_free(service, stays, now) if at == now else stays
 
@@ -86,10 +79,6 @@ class TurnHosts:
         if node is not None and self.is_busy(service, node, now):
             return "busy"
         return "silent" if self.leaves_at(service, now) >= turn_end(service, now) else "left"
-
-    def sets_answers(self, node: NodeId) -> bool:
-        """Return whether a node gives programs the file `$MESHD_ANSWERS`."""
-        return node == self._me or self._router.directory.supports(node, abilities.TURN_ANSWERS)
 
     def is_free(self, service: Service, node: NodeId, now: Instant) -> bool:
         """Return whether a node is in reach and has the slots for a turn."""
@@ -124,13 +113,6 @@ class TurnHosts:
         expected_ns = self._scheduler.broker.expect(spec, spec.shards[0])
         patience_ns = (expected_ns + self._lag_ns(node, now)) << service.moves
         return now >= service.submitted_at + patience_ns
-
-    def _prefer_answering(self, service: Service, stays: dict[NodeId, Instant]) -> list[NodeId]:
-        """Narrow a choice to the nodes that set `$MESHD_ANSWERS`, if the program may need it."""
-        may_answer = service.row.writes_answers is None and (service.requests or service.update)
-        if may_answer and service.failures < NEWER_HOST_FAILURES_MAX:
-            return list(filter(self.sets_answers, stays)) or list(stays)
-        return list(stays)
 
     def _prefer_free(
         self, service: Service, stays: dict[NodeId, Instant], now: Instant

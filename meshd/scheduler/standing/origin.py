@@ -54,7 +54,6 @@ from meshd.scheduler.standing.origin_rows import (
     StandingJob,
     StandingRow,
 )
-from protocols import abilities
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.errors import ProtocolError
 from protocols.job import URGENT_PRIORITY
@@ -270,13 +269,18 @@ class StandingOrigin:
 
     # --- orders ---------------------------------------------------------------------------------
 
-    def _order_for(self, job: StandingJob, node: NodeId) -> StandingOrder | StandingStop:
-        """Return a member's order or stop. Release 0.4.0 gets an order that reserves no memory."""
+    def _order_for(self, job: StandingJob, node: NodeId) -> StandingOrder | StandingStop | None:
+        """Return a member's order or stop, or None if it must be upgraded to get an order.
+
+        The order of a node whose presence is unknown reserves no memory.
+        """
         order = job.row.order
         if job.row.stopped:
             return StandingStop(order.job)
+        if self._router.directory.is_too_old(node):
+            return None
         order = replace(order, collected_through=job.members[node].row.collected_through)
-        if self._router.directory.supports(node, abilities.RESERVATIONS):
+        if self._router.directory.knows(node):
             return order
         return replace(order, spec=without_reservations(order.spec))
 

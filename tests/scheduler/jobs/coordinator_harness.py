@@ -27,6 +27,7 @@ from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import JobStatus, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of
+from protocols.features import NODE_FEATURES
 from protocols.job import Finished, JobMessage, Offer
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Presence
@@ -59,7 +60,10 @@ class CoordinatorHarness:
         self.router = PlanRouter(A)
         self.router.handle(PlanLoaded(plan), T0)
         for site, node in enumerate(NODES):
-            self.router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
+            self.router.handle(
+                StatementAccepted(node, Presence(node, f"n{site}", (), features=NODE_FEATURES), T0),
+                T0,
+            )
         self.loads = LoadTable(A, self.router)
         self.publish_beacons(T0)
         self.coordinator = lone_coordinator(self.router, self.loads, Random(1))

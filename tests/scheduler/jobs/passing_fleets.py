@@ -8,7 +8,6 @@ import numpy as np
 
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from protocols.features import NODE_FEATURES, V4
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World, WorldOptions
 
@@ -30,7 +29,6 @@ def fleet(slots: dict[str, int], rate_bytes: int = RATE_BYTES, **first_pass_s: i
     plan = replace(plan, rate_bps=np.full(len(rows), 8.0 * rate_bytes))
     world = World(1, plan, physics=WorldOptions(roster="all"))
     for name in names:
-        world.features = tuple(f for f in NODE_FEATURES if name != "old" or f != V4)
         world.add(name, name, WorkPolicy(slots.get(name, 1)))
     world.start()
     world.run_for(5 * SECOND)

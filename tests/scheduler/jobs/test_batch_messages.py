@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.core import BlobWanted, PayloadArrived, StopShard
+from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.holder.shard_reports import ACCEPT_DELAY_NS
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.messenger import JOB_PORT
-from protocols import abilities
 from protocols.job import Accept, Finished, JobMessage, Leased, Offer, Release, Renew, ResultReady
 from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import MILLISECOND
@@ -85,7 +85,7 @@ def test_acceptances_precede_reports() -> None:
     assert [type(message) for _, message in sent] == [Renew, Finished]
 
 
-def test_long_shards_and_those_of_old_coordinators_are_accepted_singly() -> None:
+def test_long_shards_and_those_of_unknown_coordinators_are_accepted_singly() -> None:
     accept = [(LEADER, Accept(J, 2, 1))]
     assert messages(busy_runner().on_offer(LEADER, replace(offer(2), sink=LEADER), T0)) == accept
     assert messages(busy_runner(takes_run_reports=False).on_offer(LEADER, tiny(2), T0)) == accept
@@ -167,8 +167,8 @@ def test_a_batch_has_few_messages_and_the_offers_that_single_shards_get(monkeypa
 
 
 @pytest.mark.long
-def test_a_node_of_an_earlier_release_gets_one_release_for_each_shard(monkeypatch) -> None:
-    monkeypatch.setattr(abilities, "BATCH_RELEASES", abilities.Ability("unreleased"))
+def test_an_unknown_node_gets_one_release_for_each_shard(monkeypatch) -> None:
+    monkeypatch.setattr(Directory, "knows", lambda self, node: False)
     releases = [each for each in job_messages() if isinstance(each, Release)]
     assert [each.more for each in releases] == [None] * SHARDS
 

@@ -22,6 +22,7 @@ from meshd.scheduler.jobs.coordinator.setback_table import FAILURES_MAX
 from meshd.scheduler.jobs.states import JobStatus, Phase, ShardRow
 from meshd.scheduler.placement.explain import FIRST
 from protocols.job import (
+    UNLESS_BEGUN,
     Accept,
     Decline,
     Finished,
@@ -90,7 +91,8 @@ def test_lease_expiry_replaces_that_shard_alone_under_a_later_epoch() -> None:
     at = harness.coordinator.next_deadline()
     assert at == T0 + 3 * SECOND + 2 * 20 * MILLISECOND
     effects = harness.coordinator.wake(at)
-    assert [node for node, _ in messages(effects)] == [D], "C may return with its run"
+    (former, release), (successor, _) = messages(effects)
+    assert (former, release.code, successor) == (C, UNLESS_BEGUN, D), "C may return with its run"
     assert offers(effects) == [(D, 1, 2)]
     assert reports(effects) == [("replaced", 1, "lease-expired"), ("offered", 1, "")]
     assert harness.row(0) == unchanged and harness.row(1).replaced == 1

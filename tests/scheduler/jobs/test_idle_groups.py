@@ -7,7 +7,8 @@ from collections import Counter
 
 import pytest
 
-from meshd.scheduler.jobs.guardian import guardian_needs, replica_table, replicator
+from meshd.routing.directory import Directory
+from meshd.scheduler.jobs.guardian import guardian_needs, idle_groups, replica_table, replicator
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.state import RaftOutput
@@ -167,11 +168,11 @@ def test_idle_groups_stay_quiet_across_a_gap(sent, monkeypatch):
     assert all(leaders(world, job) == ["a"] for job in jobs)
 
 
-def test_earlier_guardians_get_every_heartbeat_and_no_more_jobs_than_they_have_room_for(
+def test_unknown_guardians_get_every_heartbeat_and_no_more_jobs_than_they_have_room_for(
     sent, monkeypatch
 ):
-    monkeypatch.setattr(JobReplicator, "_can_idle", lambda self, node: False)
-    monkeypatch.setattr(replicator, "EARLIER_GUARDIAN_JOBS_MAX", 9)
+    monkeypatch.setattr(Directory, "knows", lambda self, node: False)
+    monkeypatch.setattr(idle_groups, "UNKNOWN_GUARDIAN_JOBS_MAX", 9)
     world = full_mesh()
     jobs = waiting_jobs(world)
     assert messages_in(world, sent, 2) == {"AppendRows": 2 * 9, "AppendReply": 2 * 9}
@@ -204,28 +205,6 @@ def test_ended_groups_are_evicted_long_before_they_fill_a_guardian(monkeypatch):
 
 
 @pytest.mark.long
-def test_a_follower_that_returns_with_an_earlier_release_and_no_disk_gets_its_jobs(
-    sent, monkeypatch
-):
-    world = full_mesh()
-    jobs = waiting_jobs(world)
-    world.kill("c")
-    world.run_for(15 * SECOND)
-    earlier = world.host("c").id
-    handle = JobReplicator._on_node_message
-    monkeypatch.setattr(JobReplicator, "_can_idle", lambda self, node: node != earlier)
-    monkeypatch.setattr(
-        JobReplicator,
-        "_on_node_message",
-        lambda self, *args: [] if self._me == earlier else handle(self, *args),
-    )
-    world.replace_rows(world.host("c"), {})
-    world.restart("c")
-    world.run_for(20 * SECOND)
-    assert sorted(world.node("c").scheduler.replicator.names()) == sorted(jobs)
-
-
-@pytest.mark.long
 def test_a_busy_group_retransmits_to_a_follower_that_answers_again():
     """Each event in a group could suspend the retransmission that has just been resumed."""
     world = full_mesh()
@@ -236,7 +215,7 @@ def test_a_busy_group_retransmits_to_a_follower_that_answers_again():
     follower = world.host("c").id
     progress = table.replicas[job].raft.followers[follower]
     assert progress.next_send_at == SUSPENDED
-    table._leading.on_heartbeat_reply(follower, 1, world.now)
+    table.idle.leading.on_heartbeat_reply(follower, 1, world.now)
     table.propose(job, {}, world.now)
     assert progress.next_send_at < world.now + MINUTE
 

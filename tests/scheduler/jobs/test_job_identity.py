@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.attempts import attempt_ids
 from meshd.scheduler.jobs.identity import given_id, identities_among, identity_of, service_of
 from meshd.scheduler.jobs.job_ids import IdKind, child_id, parse_id, task_id, task_run_id, turn_id
@@ -116,11 +115,9 @@ def test_the_child_of_a_retry_is_not_an_attempt_at_its_parent():
     assert (parse_id(child).kind, parse_id(child).first) == (IdKind.CHILD, child)
 
 
-def test_a_chosen_id_is_never_that_of_a_turn_or_task_even_beside_nodes_without_tags(monkeypatch):
+def test_a_chosen_id_is_never_that_of_a_turn_or_task():
     world = full_mesh()
-    monkeypatch.setattr(Directory, "lacking", lambda self, ability: [world.host("b").id])
     scheduler = world.node("a").scheduler
-    assert scheduler.identity_for(JobId("nightly"), world.now) == "nightly"
     for job in (JobId("report.7"), TASK):
         assert parse_id(scheduler.identity_for(job, world.now)).kind is IdKind.USER
     assert service_of(JobId("report.7"), replace(spec_of(world, "a"), name="report.7")) is None

@@ -86,13 +86,6 @@ def test_shards_do_not_queue_beside_idle_nodes_while_their_sink_is_out_of_contac
     assert ended_s(world, job) == 300
 
 
-def test_a_satellite_of_an_earlier_release_gets_no_shard_that_ends_in_a_gap() -> None:
-    world = fleet({"ground": 0}, old=100, new=200)
-    job = submit(world, 1, 250)
-    run_to(world, 6)
-    assert steps(world, job, "offered") == [(5, "new")]
-
-
 @pytest.mark.long
 def test_a_later_job_counts_the_shards_that_wait_for_a_satellite() -> None:
     world = fleet({"ground": 0}, a=100, b=200)

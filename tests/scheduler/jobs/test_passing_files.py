@@ -6,16 +6,15 @@ import pytest
 from msgspec.structs import replace
 
 import protocols
-from meshd.core import BlobStored, Persist, StatementAccepted
+from meshd.core import BlobStored, Persist
 from meshd.scheduler.jobs.coordinator import offers as offering
-from meshd.scheduler.jobs.coordinator.lease_grants import FILES_NOT_PASSED
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.setback_table import PASSING_FAILURES_MAX
 from meshd.scheduler.jobs.states import JOB_ROW, decode_job_row
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of
-from protocols.features import NODE_FEATURES, V5
+from protocols.features import NODE_FEATURES
 from protocols.job import (
     DISPLACED,
     PREEMPTED,
@@ -31,7 +30,6 @@ from protocols.job import (
 )
 from protocols.jobspec import StageSpec
 from protocols.receipt import SignedReceipt
-from protocols.record import Presence
 from protocols.types import HOUR, SECOND, NodeId
 from tests.scheduler.jobs.coordinator_harness import (
     OUT,
@@ -52,15 +50,6 @@ FILES = cid_of(b"archive")
 """The archive of the files that a shard has left in `out/`."""
 
 
-def mesh(*upgraded: NodeId) -> CoordinatorHarness:
-    """Return a coordinator whose nodes run an earlier release, except those given."""
-    harness = CoordinatorHarness()
-    for node in upgraded:
-        presence = Presence(node, f"n{'ABCD'.index(node)}", (), features=NODE_FEATURES)
-        harness.router.handle(StatementAccepted(node, presence, T0 + 1), T0)
-    return harness
-
-
 def finish(harness: CoordinatorHarness, number: int, files: str = FILES, **changes: object):
     """Report a row as finished by its holder, and return the offers that follow at once."""
     row = harness.row(number)
@@ -74,7 +63,7 @@ def log_of(harness: CoordinatorHarness) -> str:
 
 
 def test_the_next_stage_gets_the_archive_also_after_a_restart():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     first = harness.submit(shards=CHAIN)
     ((_, offer),), second = finish(harness, 0)
     assert offer.passed == (PassedFiles(0, 0, FILES),)
@@ -82,27 +71,13 @@ def test_the_next_stage_gets_the_archive_also_after_a_restart():
     digest = offering.digest_of_inputs(job, 1)
     assert digest == inputs_digest(offer.inputs, offer.passed) != inputs_digest(offer.inputs)
     rows = {e.key: e.value for e in (*first, *second) if isinstance(e, Persist)}
-    restarted = mesh(B, C, D).coordinator
+    restarted = CoordinatorHarness().coordinator
     restarted.restore(tuple(rows.items()), T0)
     assert offering.passed_files(restarted.store.jobs[J], 1) == offer.passed
 
 
-def test_a_shard_with_passed_files_goes_to_the_only_newer_node():
-    harness = mesh(D)
-    harness.submit(shards=CHAIN)
-    ((node, offer),), _ = finish(harness, 0)
-    assert node == D and offer.passed
-
-
-def test_without_a_newer_node_the_shard_runs_without_the_files_and_says_so():
-    harness = mesh()
-    harness.submit(shards=CHAIN)
-    ((_, offer),), _ = finish(harness, 0)
-    assert offer.shard == 1 and FILES_NOT_PASSED.strip() in log_of(harness)
-
-
 def test_a_pipeline_shard_gets_the_archive_with_its_inputs():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     shards = (CHAIN[0], replace(CHAIN[1], stage=1))
     for node, offer in offers(harness.submit(shards=shards, stages=(StageSpec("two", "command"),))):
         harness.coordinator.on_message(node, Accept(J, offer.shard, offer.epoch), T0)
@@ -114,7 +89,7 @@ def test_a_pipeline_shard_gets_the_archive_with_its_inputs():
 
 @pytest.mark.parametrize(("made", "agreed"), [("aa", "a"), ("ab", None)])
 def test_a_verified_stage_passes_only_files_that_agree_and_needs_no_more_runs(made, agreed):
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, verify="dup")
     job = harness.coordinator.store.jobs[J]
     for run, name in enumerate(made):
@@ -125,7 +100,7 @@ def test_a_verified_stage_passes_only_files_that_agree_and_needs_no_more_runs(ma
 
 
 def test_a_shard_gets_no_files_if_those_of_one_earlier_shard_are_disputed():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit(shards=(CHAIN[0], CHAIN[0], replace(CHAIN[1], takes=(0, 1))), verify="dup")
     job = harness.coordinator.store.jobs[J]
     for number, name in zip((*job.copies[0], *job.copies[1]), "aabc", strict=True):
@@ -151,7 +126,7 @@ def fail_to_fetch_files(harness, code):
 
 
 def test_files_that_time_out_are_made_again_and_never_left_out():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, retries=0)
     assert fail_to_fetch_files(harness, "fetch-timeout").shard == 0
     assert "discarded" not in log_of(harness) and harness.row(1).failures == 0
@@ -159,7 +134,7 @@ def test_files_that_time_out_are_made_again_and_never_left_out():
 
 def test_a_shard_whose_files_stay_missing_runs_without_them_and_loses_no_retry():
     code = "blob-missing"
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, retries=0)
     offer = fail_to_fetch_files(harness, code)
     assert harness.row(0).epoch == 3
@@ -171,19 +146,18 @@ def test_a_shard_whose_files_stay_missing_runs_without_them_and_loses_no_retry()
     assert "shard 1 ran without" in warning and "did not arrive" in warning
 
 
-@pytest.mark.parametrize("upgraded", [(), (B, C, D)])
-def test_a_job_has_a_warning_only_if_its_node_has_ignored_the_files(upgraded):
-    harness = mesh(*upgraded)
+def test_a_job_whose_files_have_arrived_has_no_warning():
+    harness = CoordinatorHarness()
     harness.submit(shards=CHAIN)
     finish(harness, 0)
     finish(harness, 1)
-    assert bool(harness.coordinator.find(J).row.run_warnings) == (not upgraded)
+    assert not harness.coordinator.find(J).row.run_warnings
 
 
 @pytest.mark.parametrize("message", [f"blob {FILES}", "its output"], ids=["files", "output"])
 @pytest.mark.parametrize("code", ["store-full", "disk-full"])
 def test_a_shard_waits_for_room_and_keeps_its_passed_files(code, message):
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, retries=0)
     finish(harness, 0)
     job = harness.coordinator.store.jobs[J]
@@ -194,7 +168,7 @@ def test_a_shard_waits_for_room_and_keeps_its_passed_files(code, message):
 
 
 def test_passed_files_that_can_never_fit_count_as_a_failure():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit(shards=CHAIN)
     finish(harness, 0)
     finish(harness, 1, code="blob-too-large", message=f"blob {FILES}", output=None)
@@ -202,7 +176,7 @@ def test_passed_files_that_can_never_fit_count_as_a_failure():
 
 
 def test_placement_knows_the_sizes_of_an_output_and_its_files_without_a_declaration():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit(shards=CHAIN)
     finish(harness, 0, output_bytes=10**7, out_files_bytes=10**9)
     job = harness.coordinator.store.jobs[J]
@@ -211,24 +185,24 @@ def test_placement_knows_the_sizes_of_an_output_and_its_files_without_a_declarat
 
 
 def test_an_offer_with_the_most_inputs_and_their_files_fits_in_a_packet():
-    ((_, offer),) = offers(mesh(B, C, D).submit())
+    ((_, offer),) = offers(CoordinatorHarness().submit())
     inputs = (Input(OUT, NodeId("n" * 52)),) * INPUTS_MAX
     passed = tuple(PassedFiles(i, 9_000 + i, FILES) for i in range(INPUTS_MAX))
-    full = offering.fitted(replace(offer, inputs=inputs, passed=passed), (V5,))
+    full = offering.fitted(replace(offer, inputs=inputs, passed=passed), NODE_FEATURES)
     assert len(protocols.JOB.encode(full)) < PAYLOAD_BYTES_MAX - 4_096
 
 
-def test_an_offer_to_an_earlier_release_names_no_time_above_a_day():
-    ((_, offer),) = offers(mesh().submit())
+def test_an_offer_to_an_unknown_node_names_no_time_above_a_day():
+    ((_, offer),) = offers(CoordinatorHarness().submit())
     names = ("estimate_ns", "lease_ns", "waits_ns", "expected_ns")
     long = replace(offer, **dict.fromkeys(names, 25 * HOUR))
-    assert {getattr(offering.fitted(long, ("v4",)), name) for name in names} == {24 * HOUR}
-    assert offering.fitted(long, (V5,)).expected_ns == 25 * HOUR
+    assert {getattr(offering.fitted(long, ()), name) for name in names} == {24 * HOUR}
+    assert offering.fitted(long, NODE_FEATURES).expected_ns == 25 * HOUR
 
 
 @pytest.mark.parametrize("code", [DISPLACED, PREEMPTED])
 def test_a_shard_that_makes_way_loses_no_retry_and_keeps_its_checkpoint(code):
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     ((node, _),) = offers(harness.submit(retries=0))
     coordinator = harness.coordinator
     coordinator.on_message(node, Accept(J, 0, 1), T0)
@@ -239,7 +213,7 @@ def test_a_shard_that_makes_way_loses_no_retry_and_keeps_its_checkpoint(code):
 
 
 def test_the_traffic_of_all_runs_is_summed_once():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit()
     finish(harness, 0, code="crashed", output=None, traffic=Traffic(1, 0, 10))
     for _ in range(2):
@@ -249,7 +223,7 @@ def test_the_traffic_of_all_runs_is_summed_once():
 
 
 def test_a_backup_that_wins_is_shown_in_the_row_of_its_shard():
-    harness = mesh(B, C, D)
+    harness = CoordinatorHarness()
     harness.submit()
     job = harness.coordinator.store.jobs[J]
     job.add_copy(0)

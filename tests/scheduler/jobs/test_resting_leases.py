@@ -6,7 +6,6 @@ import pytest
 
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.timing import RESTING_LEASE_NS
-from protocols.features import V9
 from protocols.jobspec import Limits, PlacementSpec
 from protocols.types import MINUTE, SECOND
 from sim.scenario.actions.faults import Pause
@@ -37,18 +36,13 @@ def reports(world):
     return [report.what for _, report in log.steps]
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_renewals_and_beacons_are_rare_unless_the_peers_are_old(is_old, monkeypatch):
-    supports = Directory.supports
-    if is_old:
-        monkeypatch.setattr(
-            Directory, "supports", lambda d, n, a: a.feature != V9 and supports(d, n, a)
-        )
-        monkeypatch.setattr(Directory, "lacking", lambda d, a: [*d.members] * (a.feature == V9))
+@pytest.mark.parametrize("is_known", [False, True])
+def test_beacons_are_rare_and_so_are_renewals_to_a_known_coordinator(is_known, monkeypatch):
+    monkeypatch.setattr(Directory, "knows", lambda self, node: is_known)
     world = running(guardians=1)
     runner = world.node("c").scheduler.runner
-    assert (runner.renewals.due_at <= world.now + 10 * SECOND) == is_old
-    assert (runner.beacon_publisher.publish_at <= world.now + 70 * SECOND) == is_old
+    assert (runner.renewals.due_at > world.now + 10 * SECOND) == is_known
+    assert runner.beacon_publisher.publish_at > world.now + 70 * SECOND
 
 
 @pytest.mark.parametrize("fault", FAULTS)

@@ -12,8 +12,6 @@ from meshd.scheduler.jobs import run_queries
 from meshd.scheduler.jobs.coordinator import splitter
 from meshd.scheduler.jobs.holder import stopped_runs
 from meshd.scheduler.placement.messenger import JobMessenger
-from protocols.abilities import Ability
-from protocols.features import NODE_FEATURES, V7
 from protocols.job import LogOutput
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.runs import AskRuns, RunsReport
@@ -110,12 +108,6 @@ def test_a_silent_holder_is_asked_again_and_then_named(sent, monkeypatch) -> Non
     assert sent == [AskRuns] * job_runs.ROUNDS
 
 
-def test_a_holder_of_the_previous_release_is_named_but_not_asked(sent, monkeypatch) -> None:
-    monkeypatch.setattr(passing_fleets, "NODE_FEATURES", [f for f in NODE_FEATURES if f != V7])
-    assert inspect(*running()).warnings[0].startswith("sat: an earlier release")
-    assert sent == []
-
-
 def test_neither_another_node_nor_another_user_learns_of_a_run(monkeypatch) -> None:
     world, job = running()
     queries = world.node("sat").scheduler.run_queries
@@ -186,16 +178,6 @@ def split(monkeypatch):
         if held.scheduler != world.host(name).id
     )
     return world, job, (home, *names), name, held
-
-
-@pytest.mark.long
-@pytest.mark.extended
-def test_a_host_names_a_far_holder_of_the_previous_release(monkeypatch) -> None:
-    world, job, (home, *_), _, _ = split(monkeypatch)
-    # Only the host's side sees that the holders lack the ability, as if they were far from home.
-    monkeypatch.setattr(run_queries, "RUN_QUERIES", Ability("lacking"))
-    (warning,) = inspect(world, job, at=home).warnings
-    assert warning.endswith("cannot report on its runs; upgrade it")
 
 
 @pytest.mark.long

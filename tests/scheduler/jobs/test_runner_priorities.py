@@ -56,7 +56,7 @@ from tests.scheduler.jobs.runner_harness import (
     runs,
 )
 
-OLD = NodeId("old")
+UNKNOWN = NodeId("unknown")
 """A coordinator of release 0.4.0."""
 
 
@@ -111,7 +111,7 @@ def test_a_shard_that_exceeds_an_unconfigured_memory_runs_alone_with_a_warning()
 
 def test_the_memory_limit_of_an_earlier_release_reserves_nothing() -> None:
     runner = runner_with(2, 256, is_configured=True)
-    offers = [runner.on_offer(OLD, shard(number, memory_mb=2_048), T0) for number in (0, 1)]
+    offers = [runner.on_offer(UNKNOWN, shard(number, memory_mb=2_048), T0) for number in (0, 1)]
     assert [runs(effects) for effects in offers] == [["j/0/1"], ["j/1/1"]]
 
 
@@ -121,18 +121,18 @@ def test_the_memory_limit_of_an_earlier_release_reserves_nothing() -> None:
 def test_a_full_node_hands_back_its_last_shard_for_a_more_urgent_one() -> None:
     runner = runner_with()
     for number in range(QUEUE_MAX + 1):
-        runner.on_offer(OLD, shard(number, priority=1), T0)
+        runner.on_offer(UNKNOWN, shard(number, priority=1), T0)
     probes = [Probe(priority, "command", priority, SECOND, 0) for priority in (0, 9)]
     assert [sent(runner.on_probe(OTHER, probe, T0), Bid) for probe in probes] == [
         [Bid(0, "queue-full", (), 1.0)],
         [Bid(9, "ok", (2 * SECOND,), 1.0)],
     ]
     assert messages(runner.on_offer(OTHER, shard(99, priority=9), T0)) == [
-        (OLD, Decline(J, QUEUE_MAX, 1, DISPLACED)),
+        (UNKNOWN, Decline(J, QUEUE_MAX, 1, DISPLACED)),
         (OTHER, Accept(J, 99, 1)),
     ]
     assert runner.current_load(T0).priorities == (0, QUEUE_MAX - 1, *[0] * 7, 1)
-    again = runner.on_offer(OLD, replace(shard(QUEUE_MAX, priority=1), epoch=2), T0)
+    again = runner.on_offer(UNKNOWN, replace(shard(QUEUE_MAX, priority=1), epoch=2), T0)
     assert sent(again, Decline) == [Decline(J, QUEUE_MAX, 2, "queue-full")]
     assert runs(runner.on_finished(run_finished("j/0/1"), T0)) == ["j/99/1"]
 
@@ -184,7 +184,7 @@ def test_preemption_discards_neither_much_work_nor_a_run_that_is_about_to_end(
     assert (StopShard("j/0/1") in effects) == is_preempted
 
 
-@pytest.mark.parametrize(("scheduler", "is_preempted"), [(LEADER, True), (OLD, False)])
+@pytest.mark.parametrize(("scheduler", "is_preempted"), [(LEADER, True), (UNKNOWN, False)])
 def test_a_resumed_shard_can_be_preempted_at_once_unless_its_coordinator_is_old(
     scheduler: NodeId, is_preempted: bool
 ) -> None:
@@ -248,8 +248,8 @@ def test_an_overdue_run_is_reported_at_each_doubling() -> None:
     assert overdue_seconds(LEADER, shard(0, seconds=10), 14) == []
 
 
-def test_no_overdue_run_is_reported_to_an_old_coordinator_or_for_a_pipe() -> None:
-    assert overdue_seconds(OLD, shard(0), 70) == []
+def test_no_overdue_run_is_reported_to_an_unknown_coordinator_or_for_a_pipe() -> None:
+    assert overdue_seconds(UNKNOWN, shard(0), 70) == []
     assert overdue_seconds(LEADER, replace(shard(0), options=RunOptions(piped=True)), 70) == []
 
 
@@ -259,15 +259,15 @@ def test_no_overdue_run_is_reported_to_an_old_coordinator_or_for_a_pipe() -> Non
 def test_a_blob_is_wanted_from_its_named_holders_and_the_jobs_own_from_guardians() -> None:
     offered = replace(
         offer(blobs=True),
-        inputs=(Input(INPUT, OLD),),
-        sources=(Source(MODEL, (ME, OLD)),),
+        inputs=(Input(INPUT, UNKNOWN),),
+        sources=(Source(MODEL, (ME, UNKNOWN)),),
         guardians=(LEADER, OTHER, ME),
     )
     assert runner_with().on_offer(LEADER, offered, T0)[:2] == [
         BlobWanted(
-            MODEL, LEADER, 60 * SECOND, others=(OLD,), fallbacks=(OTHER,), owner=OwnerKind.SHARD
+            MODEL, LEADER, 60 * SECOND, others=(UNKNOWN,), fallbacks=(OTHER,), owner=OwnerKind.SHARD
         ),
-        BlobWanted(INPUT, OLD, 60 * SECOND, owner=OwnerKind.SHARD),
+        BlobWanted(INPUT, UNKNOWN, 60 * SECOND, owner=OwnerKind.SHARD),
     ]
 
 

@@ -16,6 +16,7 @@ from meshd.scheduler.jobs.holder.stealing import (
 )
 from meshd.scheduler.jobs.job_ids import child_id
 from meshd.scheduler.placement.node_loads import BEACON_AGE_MAX_NS, LoadTable
+from protocols.features import NODE_FEATURES
 from protocols.job import Accept, Release, Steal, Yield
 from protocols.jobspec import Limits, PlacementSpec
 from protocols.record import Beacon, Presence
@@ -49,7 +50,9 @@ def stealing_with_queue(wait_ns: int, slots: int = 1) -> WorkStealing:
     router = PlanRouter(ME)
     router.handle(LinkReady(LinkId(1), NEAR, False, 5 * MILLISECOND), T0)
     for node in (ME, NEAR):
-        router.handle(StatementAccepted(node, Presence(node, "", ()), T0), T0)
+        router.handle(
+            StatementAccepted(node, Presence(node, "", (), features=NODE_FEATURES), T0), T0
+        )
     loads = LoadTable(ME, router)
     loads.on_beacon(NEAR, Beacon(1, 1, 9, wait_ns, 1.0, ("onnx", "command")), T0)
     return WorkStealing(ME, loads, make_runner(slots))

@@ -14,7 +14,6 @@ from meshd.node.output_survey import known_files
 from meshd.scheduler.jobs import archive
 from meshd.scheduler.jobs.replicated_rows import end_of, end_row
 from meshd.scheduler.jobs.states import JobRow, JobStatus
-from protocols.features import V6
 from protocols.files import DiscardOutputs
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND
@@ -228,19 +227,14 @@ def test_a_removal_of_outputs_reaches_an_absent_holder_across_a_restart():
     assert not any("output-removal/" in key for host in world.hosts.values() for key in host.rows)
 
 
-@pytest.mark.parametrize("obstacle", ["features", "work"])
-def test_an_earlier_release_or_a_closed_node_keeps_outputs_until_that_changes(obstacle):
+def test_a_closed_node_keeps_outputs_until_it_is_opened():
     world, job = started()
     config = world.host("b").config
-    changes = {
-        "features": tuple(each for each in config.features if each != V6),
-        "work": replace(config.work, remote=False),
-    }
-    reboot(world, "b", **{obstacle: changes[obstacle]})
+    reboot(world, "b", work=replace(config.work, remote=False))
     world.inject(world.host("a"), JobForgotten(job, everywhere=True, outputs=True))
     world.run_for(10 * SECOND)
     assert holders(world) == ["b"]
-    reboot(world, "b", features=config.features, work=config.work)
+    reboot(world, "b", work=config.work)
     assert holders(world) == []
 
 

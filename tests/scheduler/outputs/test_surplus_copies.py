@@ -8,7 +8,7 @@ import pytest
 
 from meshd.scheduler.jobs.outputs import surplus_copies
 from meshd.scheduler.jobs.outputs.surplus_copies import SurplusCopies
-from protocols.features import V6
+from protocols.features import OLDEST_PEER
 from protocols.files import CopiesChecked
 from protocols.types import MINUTE, SECOND
 from sim.invariants.invariant import Violation
@@ -66,10 +66,10 @@ def test_a_reply_is_void_once_the_maker_has_asked_for_copies_again(monkeypatch):
 
 
 @pytest.mark.parametrize(("is_wiped", "expected"), [(False, [1, 1, 0]), (True, [0, 1, 1])])
-def test_a_successor_of_an_earlier_release_counts_only_if_it_lists_the_copy(is_wiped, expected):
+def test_a_successor_that_is_too_old_counts_only_if_it_lists_the_copy(is_wiped, expected):
     world = replaced()
     host = world.host("a")
-    features = tuple(each for each in host.config.features if each != V6)
+    features = tuple(each for each in host.config.features if each != OLDEST_PEER)
     host.config = replace(host.config, features=features)
     if is_wiped:
         world.wipe("a")

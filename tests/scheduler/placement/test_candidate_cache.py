@@ -12,6 +12,7 @@ from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.placement.candidate_search import FARTHER_MAX, NEAREST_MAX
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.node_loads import LoadTable
+from protocols.features import NODE_FEATURES
 from protocols.job import Bid
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
@@ -95,7 +96,9 @@ def test_farther_nodes_are_considered_where_all_nearer_ones_are_busy(
     router.handle(PlanLoaded(plan), T0)
     loads = LoadTable(names[0], router, (KIND,))
     for site, node in enumerate(names):
-        router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
+        router.handle(
+            StatementAccepted(node, Presence(node, f"n{site}", (), features=NODE_FEATURES), T0), T0
+        )
         busy = 1 if site < NEAREST_MAX else farther_busy
         loads.on_beacon(node, Beacon(1, busy, 0, busy * SECOND, 1.0, (KIND,)), T0)
     assert [candidate.node for candidate in loads.candidates(KIND, names[0], T0)] == names[

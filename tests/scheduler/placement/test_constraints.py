@@ -20,6 +20,7 @@ from meshd.scheduler.placement.candidates import Candidate, table_of
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.earliest_finish import from_beacons
 from meshd.scheduler.placement.request import PlacementRequest
+from protocols.features import NODE_FEATURES
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.record import Presence
 from protocols.types import MINUTE, SECOND, JobId, NodeId
@@ -53,7 +54,13 @@ def router_of(plan: ContactPlan) -> Router:
         odd = site % 2 == 1
         certificate = Authority(TWO if odd else ONE).certify(node)
         presence = Presence(
-            name, name, (), None, certificate, ("gpu", "warm") if odd else ("warm",)
+            name,
+            name,
+            (),
+            None,
+            certificate,
+            ("gpu", "warm") if odd else ("warm",),
+            features=NODE_FEATURES,
         )
         router.handle(StatementAccepted(node, presence, NOON), NOON)
     return router

@@ -62,13 +62,6 @@ def test_a_shared_file_pays_for_the_uplink_once() -> None:
     assert sorted(placed(world, spec)) == [("a", 10 + 20), ("b", 10 + 20), ("c", 10 + 20)]
 
 
-def test_a_node_of_an_earlier_release_is_expected_to_fetch_from_the_origin() -> None:
-    world = mesh(ground=0, a=1, old=1)
-    broker_of(world).transfer_costs.set_size(BLOB, 2 * MB)
-    spec = JobSpec("job", "command", (ShardSpec(BLOB),) * 2, estimate_s=20)
-    assert placed(world, spec) == [("a", 10 + 20), ("old", 2 * 10 + 20)]
-
-
 def test_a_blob_in_orbit_draws_work_away_from_a_busy_station() -> None:
     world = mesh(ground=1, a=1, b=1)
     broker_of(world).transfer_costs.set_size(BLOB, 2 * MB)
@@ -228,7 +221,7 @@ def test_wide_shards_queue_although_their_nodes_have_more_slots() -> None:
     assert Counter(placed(world, spec)) == {("a", 9): 2, ("a", 18): 2, ("b", 9): 1, ("b", 18): 1}
 
 
-def test_a_probe_stays_within_the_day_that_an_earlier_release_can_decode() -> None:
+def test_a_probe_stays_within_a_day_unless_its_node_is_known() -> None:
     world = mesh(ground=0, a=1, old=1)
     request = request_of(world, JobSpec("job", "command", (ShardSpec(),)))
     probe = Probe(1, "command", 5, 48 * HOUR, SECOND)

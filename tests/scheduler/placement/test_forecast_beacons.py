@@ -14,10 +14,8 @@ import pytest
 from meshd.core import DrainChanged, PlanLoaded, ReplicaLoadChanged
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from protocols.cid import cid_of
-from protocols.features import NODE_FEATURES, V5
 from protocols.record import Beacon, Statement
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.drivers.heap.discrete_event import build_world
@@ -74,11 +72,6 @@ def latest(world: World, reader: str = "a", author: str = "b") -> Statement:
     return found
 
 
-def as_earlier_release(world: World, name: str) -> None:
-    host = world.hosts[name]
-    host.config = replace(host.config, features=tuple(f for f in NODE_FEATURES if f != V5))
-
-
 @EITHER_ROSTER
 def test_one_beacon_lasts_through_the_night_and_the_recharge(roster) -> None:
     world = started(line(roster))
@@ -106,36 +99,6 @@ def test_placement_avoids_a_silent_node_whose_battery_cannot_carry_a_shard() -> 
     world.run_for(45 * SECOND)
     assert world.job(job).row.ended_at
     assert world.node("b").scheduler.runner.supply.totals(world.now).energy_j == 0
-
-
-@pytest.mark.long
-@EITHER_ROSTER
-def test_beacons_are_repeated_while_a_node_of_an_earlier_release_lives(roster) -> None:
-    world = line(roster)
-    as_earlier_release(world, "a")
-    world.start()
-    for at in range(20 * SECOND, 3 * MINUTE, 7 * SECOND):
-        run_to(world, at)
-        beacon = latest(world)
-        assert at - beacon.issued_at < BEACON_AGE_MAX_NS
-        assert beacon.body.forecast is None and beacon.body.power.charge == 5
-    world.kill("a")
-    run_to(world, 10 * MINUTE)
-    assert latest(world, "c").body.forecast
-    world.restart("a")
-    run_to(world, 12 * MINUTE)
-    assert world.now - latest(world).issued_at < BEACON_AGE_MAX_NS
-
-
-def test_the_beacon_of_an_earlier_release_is_stale_as_soon_as_before() -> None:
-    world = line()
-    for name in "bc":
-        as_earlier_release(world, name)
-    started(world)
-    assert seen(world).power.charge == 5
-    world.partition(["a"])
-    world.run_for(BEACON_AGE_MAX_NS + SECOND)
-    assert seen(world) == world.hosts["b"].config.work.idle
 
 
 @EITHER_ROSTER

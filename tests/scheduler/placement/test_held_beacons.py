@@ -5,8 +5,6 @@ The nodes a, b and c form a line. Only c has a slot, b submits a shard of 60 s, 
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
 from meshd.core import Publish
@@ -14,7 +12,6 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.load_beacon import BeaconPublisher
 from protocols.cid import cid_of
-from protocols.features import NODE_FEATURES, V8
 from protocols.record import Beacon
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import Skew, Submit
@@ -26,14 +23,12 @@ IDLE = Beacon(1, 0, 0, 0, 1.0, ("onnx",))
 FULL = Beacon(1, 1, 0, MINUTE, 1.0, ("onnx",))
 
 
-def busy_line(roster: str = "neighbours", earlier: str = "") -> World:
+def busy_line(roster: str = "neighbours") -> World:
     rows = [(0, 1, 0, HOUR), (1, 2, 0, HOUR)]
     plan = plan_from_contacts(("satellite",) * 3, rows, MILLISECOND, (0, HOUR), list("abc"))
     world = World(1, plan, physics=WorldOptions(roster=roster))
     for name in "abc":
         world.add(name, name, WorkPolicy(int(name == "c")))
-    for name in earlier:
-        downgrade(world, name)
     world.start()
     world.run_for(5 * SECOND)
     submit = Submit(source="b", sink="b", shards=1, estimate_s=60.0)
@@ -42,11 +37,6 @@ def busy_line(roster: str = "neighbours", earlier: str = "") -> World:
     world.submit("b", spec, [*inputs, model])
     world.run_for(3 * SECOND)
     return world
-
-
-def downgrade(world: World, name: str) -> None:
-    host = world.hosts[name]
-    host.config = replace(host.config, features=tuple(f for f in NODE_FEATURES if f != V8))
 
 
 def seen_after(world: World, seconds: int) -> tuple[int, float]:
@@ -64,7 +54,7 @@ def published(loads: list[Beacon]) -> dict[int, Publish]:
     return {
         second: effect
         for second, load in enumerate(loads)
-        for effect in publisher.update(load, HOUR + second * SECOND, may_hold=lambda: True)
+        for effect in publisher.update(load, HOUR + second * SECOND)
     }
 
 
@@ -141,19 +131,3 @@ def test_a_wrong_clock_hides_neither_the_run_nor_its_end(node: str, by: str) -> 
     world.injector.table[Skew](Skew(nodes=(node,), by=by))
     assert seen_after(world, 50)[0] == 1
     assert seen_after(world, 12)[0] == 0
-
-
-@pytest.mark.parametrize("earlier", "ac")
-def test_beacons_are_repeated_beside_an_earlier_release(earlier: str) -> None:
-    running, age_s = seen_after(busy_line(earlier=earlier), 40)
-    assert running == 1 and age_s < 11
-
-
-def test_a_newcomer_of_an_earlier_release_ends_the_hold_time() -> None:
-    world = busy_line()
-    world.kill("a")
-    downgrade(world, "a")
-    world.run_for(20 * SECOND)
-    world.restart("a")
-    running, age_s = seen_after(world, 10)
-    assert running == 1 and age_s < 11

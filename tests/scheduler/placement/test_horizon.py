@@ -9,6 +9,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.node_loads import LoadTable
+from protocols.features import NODE_FEATURES
 from protocols.job import Bid
 from protocols.record import Presence
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, NodeId
@@ -25,7 +26,9 @@ def line(waits_s, members=101):
     router.handle(PlanLoaded(plan), T0)
     loads = LoadTable(NAMES[0], router, IDLE.kinds)
     for node in NAMES[:members]:
-        router.handle(StatementAccepted(node, Presence(node, node, ()), T0), T0)
+        router.handle(
+            StatementAccepted(node, Presence(node, node, (), features=NODE_FEATURES), T0), T0
+        )
         loads.set_idle_beacon(node, IDLE, T0)
     for site, wait_s in waits_s.items():
         loads.on_beacon(NAMES[site], replace(IDLE, running=1, wait_ns=wait_s * SECOND), T0)

@@ -10,7 +10,7 @@ import pytest
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.cid import cid_of
-from protocols.features import IMAGE, NODE_FEATURES, V4
+from protocols.features import IMAGE, NODE_FEATURES, OLDEST_PEER
 from protocols.jobspec import Image, JobSpec, PlacementSpec, PlatformImage, ShardSpec, StageSpec
 from protocols.types import HOUR, MILLISECOND, SECOND, JobId
 from sim.world import World, WorldOptions
@@ -27,7 +27,7 @@ BASE = b"b" * 15 * RATE_BYTES
 def mesh(contacts: list[tuple[int, int, int, int]] | None = None, **platforms: str) -> World:
     """Return a world with `ground`, which runs no images, and a node for each keyword.
 
-    The node `old` has no features of release 0.4.0. Without `contacts`, which are pairs of sites
+    The node `old` is too old to get work. Without `contacts`, which are pairs of sites
     with their first and last second, all nodes are linked all the time.
     """
     names = ["ground", *platforms]
@@ -37,7 +37,7 @@ def mesh(contacts: list[tuple[int, int, int, int]] | None = None, **platforms: s
     plan = replace(plan, rate_bps=np.full(len(rows), 8.0 * RATE_BYTES))
     world = World(1, plan, physics=WorldOptions(roster="all", keeps_released_blobs=True))
     for name in names:
-        features = tuple(each for each in NODE_FEATURES if name != "old" or each != V4)
+        features = tuple(each for each in NODE_FEATURES if name != "old" or each != OLDEST_PEER)
         world.features = (*features, IMAGE + platforms[name]) if platforms.get(name) else features
         world.add(name, name, WorkPolicy(1, ("command",)))
     world.start()
@@ -143,7 +143,7 @@ def test_a_restarted_node_does_not_fetch_its_layers_again() -> None:
 
 
 @pytest.mark.long
-def test_guardians_supply_the_layers_after_a_loss_and_an_earlier_release_gets_none() -> None:
+def test_guardians_supply_the_layers_after_a_loss_and_an_old_node_gets_none() -> None:
     world = mesh(amd=AMD, arm=ARM, old=AMD, x="", y="")
     image = stored(world, {AMD: [b"amd"], ARM: [b"arm"]})
     job = submit(world, image, estimate_s=40, guardians=5, sink=world.host("x").id)

@@ -12,6 +12,7 @@ from meshd.scheduler.placement import transfer_cost as limits
 from meshd.scheduler.placement.candidates import Candidate, table_of
 from meshd.scheduler.placement.earliest_finish import from_beacons
 from meshd.scheduler.placement.transfer_cost import TransferCosts
+from protocols.features import NODE_FEATURES
 from protocols.forward import TransferHint
 from protocols.record import Presence
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
@@ -50,7 +51,9 @@ def transfer_costs(light_ns: int = MILLISECOND) -> TransferCosts:
     router = PlanRouter(ME)
     router.handle(PlanLoaded(plan), T0)
     for node, site in zip((ME, LEFT, BEYOND, RIGHT), plan.names, strict=True):
-        router.handle(StatementAccepted(node, Presence(node, site, ()), T0), T0)
+        router.handle(
+            StatementAccepted(node, Presence(node, site, (), features=NODE_FEATURES), T0), T0
+        )
     return TransferCosts(new_context(router))
 
 

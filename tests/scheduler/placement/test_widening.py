@@ -18,6 +18,7 @@ from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot, PlacementRequest
 from meshd.scheduler.placement.transfer_cost import TransferCosts
 from protocols.cid import cid_of
+from protocols.features import NODE_FEATURES
 from protocols.job import Bid
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Presence
@@ -37,7 +38,9 @@ def broker_of_a_busy_star() -> ResourceBroker:
     router.handle(PlanLoaded(plan), T0)
     loads = LoadTable(NAMES[0], router, ("onnx",))
     for site, node in enumerate(NAMES):
-        router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
+        router.handle(
+            StatementAccepted(node, Presence(node, f"n{site}", (), features=NODE_FEATURES), T0), T0
+        )
         busy = int(site < BUSY)
         loads.on_beacon(node, Beacon(1, busy, 0, busy * MINUTE, 1.0, ("onnx",)), T0)
     costs = TransferCosts(new_context(router))

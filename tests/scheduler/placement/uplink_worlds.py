@@ -8,7 +8,7 @@ import numpy as np
 
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from protocols.features import NODE_FEATURES, V5
+from protocols.features import NODE_FEATURES, OLDEST_PEER
 from protocols.jobspec import StageSpec
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World, WorldOptions
@@ -22,7 +22,7 @@ SECOND_STAGE = StageSpec("second", "command", estimate_s=5)
 def mesh(**slots: int) -> World:
     """Return a world in which `ground` links to the first satellite, and all satellites link.
 
-    The node `old` lacks the features of release 0.5.0.
+    The node `old` is too old to get work.
     """
     names = list(slots)
     pairs = [(0, 1), *((a, b) for b in range(len(names)) for a in range(1, b))]
@@ -32,7 +32,9 @@ def mesh(**slots: int) -> World:
     rates = np.where(np.minimum(plan.a, plan.b) == 0, 1, 1_000) * 8.0 * UPLINK_BYTES
     world = World(1, replace(plan, rate_bps=rates), physics=WorldOptions(roster="all"))
     for name, count in slots.items():
-        world.features = tuple(each for each in NODE_FEATURES if name != "old" or each != V5)
+        world.features = tuple(
+            each for each in NODE_FEATURES if name != "old" or each != OLDEST_PEER
+        )
         world.add(name, name, WorkPolicy(count, ("command",)))
     world.start()
     world.run_for(5 * SECOND)

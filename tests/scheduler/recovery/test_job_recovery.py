@@ -16,7 +16,7 @@ from meshd.scheduler.jobs.replicated_rows import end_row
 from meshd.scheduler.jobs.states import JOB_ROW, JobStatus, encode_job_row
 from meshd.scheduler.recovery import recovery
 from meshd.scheduler.recovery.answers import find_jobs, read_record
-from protocols.features import NODE_FEATURES, V6
+from protocols.features import NODE_FEATURES, OLDEST_PEER
 from protocols.guard import Row
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.recovery import (
@@ -224,7 +224,7 @@ def test_guardians_of_an_earlier_release_are_asked_only_after_their_upgrade():
         world.run_for(20 * SECOND)
 
     world = full_mesh("abc")
-    run_with(tuple(each for each in NODE_FEATURES if each != V6))
+    run_with(tuple(each for each in NODE_FEATURES if each != OLDEST_PEER))
     backup = begin(world)
     world.run_for(10 * SECOND)
     restore(world, backup)

@@ -68,7 +68,6 @@ def configured(**changes: Any) -> RaftConfig:
         stored_blobs=(),
         incarnation=1,
         founders=dict,
-        lists_absent=lambda leader: True,
         is_retiring=lambda node, now: False,
         hands_over=False,
     )

@@ -7,11 +7,10 @@ import pytest
 from meshd.core import DrainChanged, JobCancelled, TrustRevoked
 from meshd.core.service_calls import ServiceCalled
 from meshd.routing.directory import Directory
-from meshd.scheduler.jobs.guardian.replicator import QUIESCE_FROM, JobReplicator
+from meshd.scheduler.jobs.guardian.idle_groups import QUIESCE_FROM, IdleGroups
 from meshd.scheduler.replication import sleep
 from meshd.scheduler.replication.sleep import SLEEP_MAX_NS, GroupSleep
 from meshd.scheduler.replication.state import RaftOutput
-from protocols import abilities
 from protocols.guard import AppendReply, RequestVote, VoteReply
 from protocols.jobspec import PlacementSpec
 from protocols.service import ServiceCall
@@ -174,16 +173,16 @@ def test_a_cancellation_at_a_follower_wakes_the_group(monkeypatch):
 
 
 @KINDS
-def test_a_group_stays_awake_and_keeps_its_leader_while_a_guardian_is_old(kind, monkeypatch):
+def test_a_group_stays_awake_and_keeps_its_leader_while_a_guardian_is_unknown(kind, monkeypatch):
     world = idle(kind)
-    supports = Directory.supports
-    lacking = (world.host("c").id, abilities.SLEEPING_GROUPS)
+    knows = Directory.knows
+    unknown = world.host("c").id
     for check, expected in (
-        (lambda self, *asked: asked != lacking and supports(self, *asked), []),
-        (supports, ["b", "c"]),
+        (lambda self, node: node != unknown and knows(self, node), []),
+        (knows, ["b", "c"]),
     ):
         world.kill("c")
-        monkeypatch.setattr(Directory, "supports", check)
+        monkeypatch.setattr(Directory, "knows", check)
         world.restart("c")
         world.run_for(40 * SECOND)
         assert sleepers(world) == expected
@@ -193,7 +192,7 @@ def test_a_group_stays_awake_and_keeps_its_leader_while_a_guardian_is_old(kind, 
 @pytest.mark.long
 def test_many_groups_share_a_heartbeat_so_that_no_false_suspicion_wakes_them_all():
     world = idle("job", jobs=QUIESCE_FROM)
-    assert not any(world.node(name).scheduler.replicator.sleeping() for name in "abc")
+    assert not any(world.node(name).scheduler.replicator.idle.sleeping() for name in "abc")
 
 
 @KINDS
@@ -248,7 +247,7 @@ def test_a_drain_or_a_revocation_wakes_the_group(kind, is_revoked):
 
 def test_the_simulator_notices_a_group_that_sleeps_through_a_suspicion(monkeypatch):
     world = idle("job")
-    monkeypatch.setattr(JobReplicator, "review_sleep", lambda self, now: None)
+    monkeypatch.setattr(IdleGroups, "review_sleep", lambda self, now: None)
     world.kill("a")
     with pytest.raises(Violation, match="wakes a Raft group"):
         world.run_for(10 * SECOND)

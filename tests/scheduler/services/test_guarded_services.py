@@ -24,7 +24,7 @@ from meshd.scheduler.services.guarded.record import (
     row_key,
 )
 from protocols.errors import InputError, MeshError
-from protocols.features import V7
+from protocols.features import OLDEST_PEER
 from protocols.guard import AppendRows, NodeHeartbeat, Row
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.service import NEVER_S
@@ -110,11 +110,13 @@ def test_a_leader_whose_blobs_an_earlier_release_has_collected_fetches_them_agai
 
 
 @pytest.mark.long
-def test_a_node_of_an_earlier_release_is_not_invited():
+def test_a_node_that_is_too_old_is_not_invited():
     world = full_mesh("abcd")
     host = world.host("b")
     world.kill("b")
-    host.config = replace(host.config, features=tuple(f for f in host.config.features if f != V7))
+    host.config = replace(
+        host.config, features=tuple(f for f in host.config.features if f != OLDEST_PEER)
+    )
     world.restart("b")
     world.run_for(6 * SECOND)
     world.kill("d")

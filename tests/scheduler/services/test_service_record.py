@@ -12,6 +12,7 @@ from msgspec import msgpack
 from meshd.core import ShardFinished
 from meshd.core.service_calls import ServiceCalled
 from meshd.node.stored_rows import check_rows
+from meshd.routing.directory import Directory
 from meshd.scheduler.services.guarded.outcomes import (
     PART_IDS,
     REQUEST_IDS_MAX,
@@ -30,7 +31,7 @@ from meshd.scheduler.services.guarded.record import (
 )
 from protocols.bounds import ROW_BYTES_MAX
 from protocols.errors import MeshError
-from protocols.features import V8
+from protocols.features import OLDEST_PEER
 from protocols.job import TurnOutput
 from protocols.jobspec import ShardSpec
 from protocols.service import ServiceCall
@@ -105,8 +106,10 @@ def answering(monkeypatch):
 def restart_as(world, name, *, is_old):
     host = world.host(name)
     world.kill(name)
-    features = tuple(each for each in host.config.features if each != V8)
-    host.config = dataclasses.replace(host.config, features=features if is_old else (*features, V8))
+    features = tuple(each for each in host.config.features if each != OLDEST_PEER)
+    host.config = dataclasses.replace(
+        host.config, features=features if is_old else (*features, OLDEST_PEER)
+    )
     world.restart(name)
     world.run_for(6 * SECOND)
 
@@ -195,14 +198,21 @@ def test_an_id_that_a_deposed_leader_never_committed_has_no_outcome():
     assert other and (group.outcome("lost"), group.outcome("other")) == (None, other)
 
 
+def hide_presence(monkeypatch, world, name):
+    """Let all nodes act as if they did not know the presence of one."""
+    knows = Directory.knows
+    hidden = world.host(name).id
+    monkeypatch.setattr(Directory, "knows", lambda self, node: node != hidden and knows(self, node))
+
+
 @pytest.mark.long
-def test_ids_stay_inline_beside_an_old_guardian_and_move_after_its_upgrade():
+def test_ids_stay_inline_beside_an_unknown_guardian_and_move_once_it_is_known(monkeypatch):
     world = full_mesh()
-    restart_as(world, "b", is_old=True)
     group = groups(serve(world, every_s=600))["a"]
+    hide_presence(monkeypatch, world, "b")
     first = ask(world, *TOO_MANY_FOR_INLINE, "first")
-    assert first and world.node("a").guarded.old_guardians(group) == [world.host("b").id]
-    restart_as(world, "b", is_old=False)
+    assert first and world.node("a").guarded.unknown_guardians(group) == [world.host("b").id]
+    monkeypatch.undo()
     assert ask(world, "second") and not group.newest.is_inline
     assert group.outcome("first") == first and first.state in group.held_blobs
 
@@ -274,13 +284,13 @@ def test_no_guardian_keeps_the_initial_state_or_the_first_program_for_ever():
 
 
 @pytest.mark.long
-def test_an_old_guardian_prevents_answers_and_updates(answering):
+def test_an_unknown_guardian_prevents_answers_and_updates(answering, monkeypatch):
     world = full_mesh()
-    restart_as(world, "b", is_old=True)
     group = groups(serve(world, every_s=600))["a"]
+    hide_presence(monkeypatch, world, "b")
     before = group.committed
     refused = ask(world, "id")
-    assert refused.code == "answers-unsupported" and "upgrade b" in refused.message
-    with pytest.raises(MeshError, match="upgrade b"):
+    assert refused.code == "answers-unsupported" and "check b" in refused.message
+    with pytest.raises(MeshError, match="check b"):
         world.node("a").guarded.update(group.id, "new", program(world, "new"), 0, world.now)
     assert group.committed == before and group.newest.is_inline

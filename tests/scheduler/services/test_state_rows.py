@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from itertools import combinations
 
 import pytest
 
 from meshd.network.blobs.pins import PinSet
+from meshd.routing.directory import Directory
 from meshd.scheduler.services.guarded.state_rows import WRITE_BEHIND_NS
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
-from protocols.features import V9
 from protocols.jobspec import PlacementSpec
 from protocols.service import NEVER_S
 from protocols.types import SECOND
@@ -62,17 +61,6 @@ def test_the_state_of_a_turn_on_another_node_travels_in_a_row():
 
 
 @pytest.mark.long
-def test_states_travel_as_blobs_while_a_guardian_runs_an_earlier_release():
-    world = full_mesh()
-    host = world.host("b")
-    world.kill("b")
-    host.config = replace(host.config, features=tuple(f for f in host.config.features if f != V9))
-    world.restart("b")
-    world.run_for(6 * SECOND)
-    assert copies(serve(world)) == ("", "abc")
-
-
-@pytest.mark.long
 def test_an_idle_service_has_its_blob_at_every_guardian_and_no_timer():
     world = serve(full_mesh(), every_s=NEVER_S)
     world.run_for(WRITE_BEHIND_NS)
@@ -95,3 +83,11 @@ def test_a_pushed_blob_with_the_wrong_content_never_becomes_a_row():
     pins.recent.extend([(cid_of(b"right"), b"wrong"), (cid_of(b""), b"")])
     assert pins.recent_content(cid_of(b"right")) is None
     assert pins.recent_content(cid_of(b"")) == b""
+
+
+@pytest.mark.long
+def test_states_travel_as_blobs_while_the_guardians_are_unknown(monkeypatch):
+    world = serve(full_mesh())
+    monkeypatch.setattr(Directory, "knows", lambda self, node: False)
+    world.run_for(5 * SECOND)
+    assert copies(world) == ("", "abc")

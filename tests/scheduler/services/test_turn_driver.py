@@ -20,7 +20,6 @@ from meshd.scheduler.services.service import LOGGED_TURNS_MAX
 from meshd.scheduler.services.status import describe_failure, status_of
 from meshd.scheduler.services.unguarded import OUTCOMES_MAX
 from protocols.bounds import TEXT_MAX
-from protocols.features import V8
 from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_OVERFLOW, TurnOutput
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.service import NEVER_S
@@ -38,7 +37,6 @@ class Bank:
 
     def __init__(self, patch):
         self.broken = set()
-        self.old = ""
         self.asked = 0
         run = ModelledWorkers.run
         result = ModelledWorkers._result
@@ -57,9 +55,7 @@ class Bank:
             lines = "".join(f"{text}\n" for text in shard.command[1:] if text != "mute")
             if len(lines.encode()) > ANSWERS_BYTES_MAX:
                 return ShardFinished(shard.run, "bad-answers", ANSWERS_OVERFLOW)
-            turn = TurnOutput(
-                lines.encode() if shard.command[1:] and host not in self.old else None, "ran"
-            )
+            turn = TurnOutput(lines.encode() if shard.command[1:] else None, "ran")
             if shard.command[0] == "blank":
                 return replace(
                     workers._stored(shard, took_ns, b"", workers._read(shard)), turn=turn
@@ -74,8 +70,7 @@ class Bank:
         for name in names:
             world.add(name)
             config = world.host(name).config
-            features = tuple(each for each in config.features if each != V8 or name not in self.old)
-            world.host(name).config = replace(config, work=WorkPolicy(1), features=features)
+            world.host(name).config = replace(config, work=WorkPolicy(1))
         world.start()
         for name in names[1:]:
             world.connect("a", name, 5 * MILLISECOND)
@@ -187,36 +182,6 @@ def test_a_turn_goes_to_a_free_node_and_says_if_there_is_none(bank, lead_ms):
     bank.occupy(bank.host)
     bank.ask()
     assert bank.ask("y", wait_s=3) == [None] and "no node is free" in bank.status.message
-
-
-def test_a_program_that_answers_stays_off_a_host_without_answers(bank):
-    bank.old = "b"
-    bank.start()
-    bank.occupy("a")
-    bank.ask()
-    assert bank.ask("x", wait_s=3) == [None] and "no node is free" in bank.status.message
-    bank.ask(wait_s=50)
-    assert bank.service.outcomes["0"].answer == b"x"
-    bank.broken = {"a"}
-    bank.ask("y", wait_s=20)
-    assert "1" not in bank.service.outcomes
-
-
-def test_one_failure_does_not_send_the_first_request_to_a_host_without_answers(bank):
-    bank.old = "b"
-    service = bank.start()
-    bank.broken = {"a"}
-    bank.ask("x")
-    bank.broken = set()
-    bank.ask(wait_s=3)
-    assert service.outcomes["0"].answer == b"x"
-
-
-def test_a_host_without_answers_is_named_if_there_is_no_other(bank):
-    bank.old = "b"
-    service = bank.start(hosts="b")
-    bank.ask("no")
-    assert "upgrade b" in service.outcomes["0"].message and "b sets no" in bank.status.limitation
 
 
 def test_an_update_needs_a_good_trial_and_keeps_the_state_but_no_old_blob(bank):

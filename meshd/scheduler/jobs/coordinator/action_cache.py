@@ -81,7 +81,7 @@ def runs_of(view: JobView) -> Iterator[CachedRun]:
 def may_lack_input_name(job: JobRow, shard: int, row: ShardRow) -> bool:
     """Return whether a run may have lacked the `MESHD_INPUT_NAME` that its shard's key covers.
 
-    A coordinator of release 0.5.0 does not set that variable. A model reads no variables.
+    The runs that release 0.5.0 has stored did not have it. A model reads no variables.
     """
     if row.named or not source_name(job, shard):
         return False

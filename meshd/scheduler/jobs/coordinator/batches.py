@@ -21,7 +21,6 @@ from meshd.scheduler.placement.holders import record_offer
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot, PlacementRequest, shards_at_once
 from meshd.scheduler.placement.transfer_cost import TransferCosts
-from protocols.abilities import RECEIPT_BATCHES
 from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import Instant, NodeId
 
@@ -91,7 +90,7 @@ class ShardBatcher:
             job.on_batch(each.node, size)
             room = min(
                 2 * size - job.unfinished[each.node],
-                size if self.router.directory.supports(each.node, RECEIPT_BATCHES) else 1,
+                size if self.router.directory.knows(each.node) else 1,
             )
             free = (
                 number

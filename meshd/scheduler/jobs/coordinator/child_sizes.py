@@ -25,7 +25,6 @@ from meshd.scheduler.placement.request import Lot, expected_bytes
 from meshd.scheduler.placement.widening import free_slots, is_worth_widening
 from meshd.scheduler.zones.directory import ZoneDirectory
 from meshd.scheduler.zones.layout import ZONE_SATELLITES_MAX
-from protocols import abilities
 from protocols.jobspec import JobSpec, PlacementSpec
 from protocols.types import SECOND, Duration, Instant, NodeId
 from protocols.zones import Tally
@@ -71,8 +70,8 @@ class ChildSizer:
     def must_stay_whole(self, job: ActiveJob, now: Instant) -> bool:
         """Return whether a job that one coordinator can run would lose too much in children.
 
-        Guardians do not keep the checkpoints of children, zone summaries know nothing of
-        labels or hardware, and a host of an earlier release passes on no receipts.
+        Guardians do not keep the checkpoints of children, and zone summaries know nothing of
+        labels or hardware.
         """
         spec = job.row.spec
         router = self.broker.transfer_costs.router
@@ -82,7 +81,7 @@ class ChildSizer:
         if self.broker.rule or anywhere != PlacementSpec() or spec.accelerator:
             return True
         site = router.directory.site(self.me)
-        if site is None or router.directory.lacking(abilities.CHILD_RECEIPTS):
+        if site is None:
             return True
         is_station = not router.geometry.is_satellite(site)
         return is_station and len(router.geometry.peers_of(site, now)) < STATION_LINKS_MIN

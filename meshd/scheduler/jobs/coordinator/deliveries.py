@@ -21,7 +21,6 @@ from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.states import Phase, ShardRow
 from meshd.scheduler.placement.messenger import ANSWER_GAP_NS, MESSAGE_LIFETIME_NS, Messenger
 from meshd.scheduler.placement.node_loads import LoadTable
-from protocols import abilities
 from protocols.bounds import EPOCH_LIMIT
 from protocols.codecs import FILE
 from protocols.files import FILE_PORT, FileMessage, PublishOutputs
@@ -166,8 +165,6 @@ class Deliveries:
 
         It cannot if the id of a retry is shortened, and so does not lead to the earlier attempts.
         """
-        if not self._router.directory.supports(job.sink, abilities.RESULT_PROGRESS):
-            return None
         is_traceable = job.row.retry_of is None or job.row.retry_of == parse_id(job.name).first
         return job.stored if job.stored and is_traceable else None
 

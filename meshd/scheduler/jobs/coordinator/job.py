@@ -598,10 +598,10 @@ class ActiveJob:
         self.put(number, row.unassigned(row.replaced + is_replaced))
         self.settle_output(self.shard_of(number))
 
-    def set_back(self, number: int, setback: Setback, others: Iterable[NodeId] = ()) -> Setback:
+    def set_back(self, number: int, setback: Setback) -> Setback:
         """Add a setback to a row's history, and return it as `SetbackHistory.after` judges it."""
         watch = self.watches[number]
-        watch.setbacks = watch.setbacks.after(setback, others)
+        watch.setbacks = watch.setbacks.after(setback)
         self.has_met_full_store |= watch.setbacks.full is not None
         return watch.setbacks.recent[0]
 

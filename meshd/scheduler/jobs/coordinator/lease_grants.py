@@ -11,7 +11,7 @@ holder has finished, it gets the shard back under a further epoch (see `returnin
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -46,14 +46,12 @@ from meshd.scheduler.placement.constraints import (
     advertised_by,
     regions_of,
 )
-from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
 from meshd.scheduler.placement.request import Lot
-from protocols import abilities
 from protocols.errors import InputError
 from protocols.job import (
     JOB_ENDED,
@@ -79,12 +77,6 @@ CLAIM_WINDOW_NS = LEASE_NS // 2
 It is longer than the interval at which holders renew their leases.
 """
 
-
-FILES_NOT_PASSED = (
-    "[the files in out/ of earlier stages are discarded, because this node runs release 0.4.0 "
-    "or earlier]\n"
-)
-"""The log text of a shard that runs on a node which cannot receive passed files."""
 
 RETRANSMIT_AT_OVERDUE = 2
 """The lease extension at which an unanswered offer is retransmitted, as a relay may have lost it.
@@ -187,20 +179,17 @@ class LeaseGrants:
         if self._held_inputs.is_lost(job, shard):
             self._held_inputs.hold_back(job, shard, now)
             return False
-        if self._waits_for_newer_node(job, shard, node, now):
-            job.place_by(now)
-            return False
         return not (shard in job.claims.former and self._awaits_claim(job, shard, node, now))
 
     def _awaits_claim(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
         """Give a former holder one chance to claim its run, if an offer would restart that run.
 
-        Most offers continue it, but not those in a pipeline or those to a node of release 0.6.0.
+        Most offers continue it, but not those in a pipeline or those to an unknown node.
         """
         former = job.claims.former[shard].get(node)
         if former is None or not former.is_awaited or self._loads.gaps.arrival(node, now):
             return False
-        if shard not in job.gangs and self._router.directory.supports(node, abilities.KEPT_RUNS):
+        if shard not in job.gangs and self._router.directory.knows(node):
             return False
         job.claims.former[shard][node] = former._replace(is_awaited=False)
         due_at = now + self._claim_window_ns(job, shard)
@@ -280,45 +269,6 @@ class LeaseGrants:
             offer = offers.with_input_name(offer, job)
         return offers.fitted(offer, features)
 
-    def _waits_for_newer_node(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
-        """Keep a shard from a node that would ignore its passed files, if another could run it.
-
-        Otherwise the shard runs without the files, as in release 0.4.0, and its log says so.
-        """
-        if self._receives_files(node) or not offers.passed_files(job, shard):
-            return False
-        watch = job.watches[shard]
-        # The newer nodes may never pass over the job's region, so they get only one chance.
-        had_chance = node in watch.setbacks.outcomes and bool(regions_of(job.row.spec.placement))
-        may_wait = not had_chance and node not in watch.declined
-        if not (may_wait and self._has_node(job, shard, self._receives_files, now)):
-            job.log.add(now, shard, node, FILES_NOT_PASSED)
-            return False
-        older = [each for each in self._router.directory.members if not self._receives_files(each)]
-        job.set_back(shard, Setback(Cause.PASSED_OVER, node, "earlier-release", now), older)
-        return True
-
-    def _receives_files(self, node: NodeId) -> bool:
-        """Return whether a node understands passed files. An unknown node is taken to do so."""
-        return self._router.directory.supports(node, abilities.PASSED_FILES)
-
-    def _has_node(
-        self, job: ActiveJob, shard: int, is_wanted: Callable[[NodeId], bool], now: Instant
-    ) -> bool:
-        """Return whether a node for which `is_wanted` holds can get a row before its deadline."""
-        work = job.row.spec.work(job.spec_of(shard))
-        reason_against = self._constraints.permanent_check(job.row.spec, work)
-        directory = self._router.directory
-        voters = {job.shards[i].holder for i in job.copies[job.shard_of(shard)] if i != shard}
-        for node, member in directory.members.items():
-            idle = member.presence.idle
-            has_slots = idle is None or offers_kind(idle, work.kind)
-            is_usable = has_slots and node not in voters and not directory.is_gone(node)
-            is_able = is_usable and is_wanted(node) and not reason_against(node)
-            if is_able and (self._loads.gaps.arrival(node, now) or now) < job.deadline:
-                return True
-        return False
-
     def adopt(
         self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant
     ) -> list[Effect]:
@@ -341,10 +291,9 @@ class LeaseGrants:
         leaders = self._leaders(job.name)
         if not leaders or job.split is not None:
             return []
-        supports = self._router.directory.supports
         holders = dict.fromkeys(row.holder for _, row in job.rows_held() if row.holder)
-        able = (node for node in holders if supports(node, abilities.NEW_GUARDIANS))
-        return [self.messenger.send(node, NewGuardians(job.name, leaders), now) for node in able]
+        known = filter(self._router.directory.knows, holders)
+        return [self.messenger.send(node, NewGuardians(job.name, leaders), now) for node in known]
 
     def hand_over(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Give up a job's leases, and redirect the quiet holders in time for the claim window."""
@@ -372,12 +321,9 @@ class LeaseGrants:
         return LONG_LEASE_NS if is_long else lease_length_ns(lot.work_ns)
 
     def _is_long(self, job: ActiveJob, shard: int) -> bool:
-        """Return whether a shard gets the long lease, which every possible leader must expect."""
+        """Return whether a shard gets the long lease."""
         own = job.spec_of(shard)
-        if claimed_ns(job.row.spec.work(own), own) < LONG_SHARD_NS or job.split is not None:
-            return False
-        supports = self._router.directory.supports
-        return all(supports(node, abilities.LONG_LEASES) for node in self._leaders(job.name))
+        return claimed_ns(job.row.spec.work(own), own) >= LONG_SHARD_NS and job.split is None
 
     def extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
         """Give a shard's holder a whole lease from now on."""
@@ -543,7 +489,7 @@ class LeaseGrants:
             if self._redirected == (now, node, claim.job):
                 return []  # One redirect covers all of the node's leases for this job.
             self._redirected = (now, node, claim.job)
-            self._replicator.rouse(claim.job, now)
+            self._replicator.idle.rouse(claim.job, now)
             return [self.messenger.send(node, NotLeader(claim.job, leaders), now)]
         elif job is None and self._replicator.was_record_removed(claim.job):
             code = JOB_ENDED  # A holder believes "unknown-job" only from its own coordinator.
@@ -677,7 +623,7 @@ class LeaseGrants:
         self, job: ActiveJob, shard: int, holder: NodeId, epoch: int, now: Instant
     ) -> list[Effect]:
         """Have a former holder drop a shard that still waits, unless it needs work for a gap."""
-        keeps_runs = self._router.directory.supports(holder, abilities.KEPT_RUNS)
+        keeps_runs = self._router.directory.knows(holder)
         if not keeps_runs or self._deadlines.is_intermittent(holder, now):
             return []
         return [self.messenger.send(holder, Release(job.name, shard, epoch, UNLESS_BEGUN), now)]
@@ -718,8 +664,8 @@ class LeaseGrants:
                 effects += self._end_lease(job, shard, row.holder, "delivered", now)
                 by_holder.setdefault(row.holder, []).append((shard, row.epoch))
         for holder, leases in by_holder.items():
-            is_able = self._router.directory.supports(holder, abilities.BATCH_RELEASES)
-            size = BATCH_SHARDS_MAX if is_able else 1
+            is_known = self._router.directory.knows(holder)
+            size = BATCH_SHARDS_MAX if is_known else 1
             for at in range(0, len(leases), size):
                 first, *more = leases[at : at + size]
                 release = Release(job.name, *first, "delivered", tuple(more) or None)
@@ -759,9 +705,7 @@ class LeaseGrants:
         for shard in gang:
             waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
             if waits and stages.may_begin(job, shard):
-                holder = job.shards[shard].holder
-                is_misplaced = stages.crosses_ground_link(job, shard, self._router.directory)
-                if is_misplaced or (holder and self._waits_for_newer_node(job, shard, holder, now)):
+                if stages.crosses_ground_link(job, shard, self._router.directory):
                     effects += self.reclaim(job, shard, "moved", now)
                     continue
                 job.watches[shard].on_fed()

@@ -65,7 +65,6 @@ class Leases:
         scout: Scout,
     ) -> None:
         self._loads = loads
-        self._directory = context.directory
         self._store = store
         self._replicator = replicator
         self.held_inputs = inputs = HeldInputs(context)
@@ -188,7 +187,7 @@ class Leases:
         effects: list[Effect] = []
         if producer is not None and not is_plain:
             self.reuse.record(job, producer)
-            if warned := unpassed_files.check_run(self._store, self._directory, job, producer):
+            if warned := unpassed_files.check_run(self._store, job, producer):
                 effects += [*warned, *self._replicate_warning(job, now)]
         effects += self.deliveries.announce_result(job, number, now)
         if producer is None:

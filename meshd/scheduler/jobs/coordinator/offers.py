@@ -15,9 +15,8 @@ from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
 from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.placement.estimates import claimed_ns
-from protocols import abilities
 from protocols.bounds import ENV_SIZE, INPUTS_MAX
-from protocols.features import V4_WORK_S_MAX
+from protocols.features import OLDEST_PEER, V4_WORK_S_MAX
 from protocols.guard import Members
 from protocols.job import Input, Offer, Passed, PassedFiles, inputs_digest
 from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, image_cids
@@ -105,10 +104,7 @@ def offer_like(other: Offer, job: ActiveJob, number: int, home: NodeId) -> Offer
 
 
 def with_input_name(offer: Offer, job: ActiveJob) -> Offer:
-    """Return an offer whose environment names the shard's source, unless the job sets that itself.
-
-    The name is an ordinary variable, so nodes of earlier releases pass it on too.
-    """
+    """Return an offer whose environment names the shard's source, unless the job sets it."""
     shard = job.shard_of(offer.shard)
     spec = job.row.spec
     env = spec.work(spec.shards[shard]).env or {}
@@ -122,7 +118,7 @@ def with_input_name(offer: Offer, job: ActiveJob) -> Offer:
 def fitted(offer: Offer, features: Sequence[str]) -> Offer:
     """Return an offer that fits in a packet, and that a node with these features can decode."""
     offer = replace(offer, limits=offered_limits(offer.limits, features))
-    if abilities.PEER_SOURCES.is_among(features):
+    if OLDEST_PEER in features:
         is_crowded = len(offer.passed or ()) > SOURCED_PASSED_MAX
         return replace(offer, sources=None) if is_crowded else offer
     return replace(
@@ -131,14 +127,12 @@ def fitted(offer: Offer, features: Sequence[str]) -> Offer:
         lease_ns=decodable_ns(offer.lease_ns, features),
         waits_ns=offer.waits_ns and decodable_ns(offer.waits_ns, features),
         expected_ns=offer.expected_ns and decodable_ns(offer.expected_ns, features),
-        passed=offer.passed if not features else None,  # Only a known node is surely old.
     )
 
 
 def decodable_ns(time_ns: Duration, features: Sequence[str]) -> Duration:
-    """Return a duration of work, limited to one day for a node of release 0.4.0 or earlier."""
-    is_able = abilities.LONG_RUN_TIMES.is_among(features)
-    return time_ns if is_able else min(time_ns, V4_WORK_S_MAX * SECOND)
+    """Return a duration of work, limited to one day for a node whose features are unknown."""
+    return time_ns if OLDEST_PEER in features else min(time_ns, V4_WORK_S_MAX * SECOND)
 
 
 def published_name(job: ActiveJob, number: int) -> str:

@@ -17,7 +17,6 @@ from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
 from meshd.scheduler.placement.constraints import PlacementConstraints, operator_of
 from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.succession import is_drained
-from protocols import abilities
 from protocols.types import Instant, NodeId
 
 
@@ -52,7 +51,7 @@ class Pairs:
         prospect = PairProspect.NEVER
         for nodes in self._other_fleets([maker, *refusers], now):
             workers = set(self._workers(job, number, nodes))
-            holders = {n for n in nodes if self._directory.supports(n, abilities.SECOND_COPIES)}
+            holders = {n for n in nodes if self._directory.knows(n)}
             if not _has_pair(workers, holders):
                 continue
             prospect = PairProspect.LATER

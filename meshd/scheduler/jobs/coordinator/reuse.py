@@ -31,7 +31,6 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import CachedRun, JobView, Phase
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.zones.scout import Scout
-from protocols import abilities
 from protocols.jobspec import Recall, RunOptions
 from protocols.types import MILLISECOND, SECOND, Instant, JobId, NodeId
 
@@ -80,14 +79,12 @@ class Reuse:
         run = None
         if row.reused:
             run = row.run and replace(row.run, output=row.output, folder=folder)
-        elif self._is_reusable(job, number, row.holder) and (
-            key := job.shard_keys.of(shard, job.outputs)
-        ):
+        elif self._is_reusable(job, number) and (key := job.shard_keys.of(shard, job.outputs)):
             votes = job.voting_rule(shard).agree
             run = CachedRun(key, row.output, row.out_files, row.holder, votes, folder)
         job.put(number, replace(row, run=run))
 
-    def _is_reusable(self, job: ActiveJob, number: int, holder: NodeId) -> bool:
+    def _is_reusable(self, job: ActiveJob, number: int) -> bool:
         """Return whether all of a run's files are known, and it had the shard's present inputs."""
         own = job.spec_of(number)
         watch = job.watches[number]
@@ -98,7 +95,6 @@ class Reuse:
         return not own.takes or (
             watch.inputs == offers.digest_of_inputs(job, number)
             and Cause.FILES_DISCARDED not in watch.setbacks.counts
-            and self._directory.supports(holder, abilities.PASSED_FILES)
         )
 
     def review(self, job: ActiveJob, state: ReuseState, now: Instant) -> list[Effect]:
@@ -199,7 +195,7 @@ def can_recall(
     """
     if node == directory.me:
         return True
-    is_able = directory.supports(node, abilities.RECALLS) or _far_site(directory, node) is not None
+    is_able = directory.knows(node) or _far_site(directory, node) is not None
     return is_able and not directory.is_gone(node) and (gaps.arrival(node, now) or now) < deadline
 
 

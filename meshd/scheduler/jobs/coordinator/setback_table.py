@@ -28,9 +28,6 @@ FULL_BACKOFF = Backoff(2 * SECOND, 2 * MINUTE)
 TRANSIENT_BACKOFF = Backoff(SECOND, MINUTE)
 """Delay before a node gets a shard again that it could not start because of a transient fault."""
 
-NEWER_NODE_WAIT = Backoff(30 * SECOND, factor=1)
-"""Time for which a shard with passed files avoids the nodes that would ignore those files."""
-
 LONE_MAKER_BACKOFF = Backoff(30 * SECOND, 10 * MINUTE)
 """Delay before a node that found no second holder for a shard's outputs gets that shard again."""
 
@@ -82,8 +79,6 @@ class Cause(Enum):
     DECLINED = auto()
     RETURNED = auto()
     """The node has handed back a shard that it had accepted."""
-    PASSED_OVER = auto()
-    """The node's release would ignore the files of earlier stages."""
     OFFER_LOST = auto()
     HOLDER_SILENT = auto()
     """The lease has expired, or a message to a node that may still claim the shard was lost."""
@@ -164,7 +159,6 @@ SETBACKS: dict[Cause, SetbackRule] = {
     Cause.COPY_MISSING: _EXCUSED,
     Cause.DECLINED: SetbackRule(outcome="declined"),
     Cause.RETURNED: SetbackRule(outcome="accepted, then returned"),
-    Cause.PASSED_OVER: SetbackRule(outcome="passed over", wait=NEWER_NODE_WAIT),
     Cause.OFFER_LOST: SetbackRule(),
     # The load table keeps all jobs from a silent node until its next beacon.
     Cause.HOLDER_SILENT: SetbackRule(avoids_node=False),
@@ -203,24 +197,20 @@ class SetbackHistory:
     damaged: Cid | None = None
     """The latest damaged blob that a run has met, or None."""
 
-    def after(self, setback: Setback, others: Iterable[NodeId] = ()) -> SetbackHistory:
-        """Return the history whose `recent` begins with this setback, as the table has judged it.
-
-        Args:
-            others: Further nodes to which the same applies.
-        """
+    def after(self, setback: Setback) -> SetbackHistory:
+        """Return the history whose `recent` begins with this setback, as the table judges it."""
         rule = SETBACKS[setback.cause]
         counted = rule.counts_as or setback.cause
         count = self.counts.get(counted, 0)
         if rule.then and count >= rule.tolerated:
-            return self.after(setback._replace(cause=rule.then), others)
+            return self.after(setback._replace(cause=rule.then))
         earlier = self.outcomes.get(setback.node)
         if rule.wait:
             setback = setback._replace(until=setback.until + rule.wait.delay_ns(count))
         elif earlier and earlier.cause in (Cause.FILES_FULL, Cause.LONE_MAKER):
             # Giving up the unpublished result is a setback too, which must not end the wait.
             setback = setback._replace(until=max(setback.until, earlier.until))
-        nodes = (setback.node, *others) if rule.avoids_node else ()
+        nodes = (setback.node,) if rule.avoids_node else ()
         return SetbackHistory(
             recent=(setback, *(each for each in self.recent if each.cause is not setback.cause)),
             counts={**self.counts, counted: count + 1, **({rule.resets: 0} if rule.resets else {})},

@@ -21,7 +21,6 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.source_names import describe_input
 from meshd.scheduler.jobs.states import IDLE, NO_SECOND_HOLDER, FailedRun, Phase
-from protocols import abilities
 from protocols.job import SUPERSEDED, OutputsPublished
 from protocols.types import Cid, Duration, Instant, NodeId
 
@@ -77,7 +76,6 @@ class Setbacks:
             return self._grants.reclaim(job, number, code, now)
         holder = job.shards[number].holder
         assert holder is not None
-        job.watches[number].avoid(self._legacy_nodes_to_avoid(holder), now)
         if damaged := self._damage.cause_of(job, number, code, message):
             is_fatal = self._damage.is_fatal(job, number, damaged, code)
             cause = Cause.BEYOND_REPAIR if is_fatal else Cause.DAMAGE
@@ -101,7 +99,7 @@ class Setbacks:
             prospect = self._pairs.prospect(job, number, maker, now, is_waiting=is_waiting)
             if prospect is PairProspect.NOW:
                 cause = cause or Cause.LONE_MAKER
-            elif cause and self._directory.supports(maker, abilities.COPY_RETRIES):
+            elif cause and self._directory.knows(maker):
                 setback = job.set_back(number, Setback(cause, maker, reply.code, now))
                 job.announcements.put_off(number, setback.until)
                 return []
@@ -261,17 +259,6 @@ class Setbacks:
             effects += self._replicator.propose(job.name, failed_rows(job, [shard]), now)
         effects.append(ReportJob(job.name, "given-up", shard, holder, code))
         return [*effects, *self._grants.start_gang(job, job.gangs.get(shard, ()), now)]
-
-    def _legacy_nodes_to_avoid(self, holder: NodeId) -> list[NodeId]:
-        """Return all nodes on release 0.1.0, if `holder` is one and newer nodes exist.
-
-        A shard that failed on that release may need newer worker features, so its retry should go
-        to a newer node first.
-        """
-        if self._directory.supports(holder, abilities.NEWER_PROGRAMS):
-            return []
-        old = self._directory.lacking(abilities.NEWER_PROGRAMS)
-        return old if len(old) < len(self._directory.members) else []
 
     def _is_caused_by_passed_files(
         self, job: ActiveJob, number: int, code: str, message: str

@@ -256,13 +256,15 @@ class Splitter:
         return effects
 
     def _can_host(self, job: ActiveJob, site: int) -> bool:
-        """Return False if the node at a site is known to lack a feature that the job needs.
+        """Return False if the node at a site is known to be too old, or to lack a needed feature.
 
         Another operator's node declines every child, so it is not even shown a confined job.
         """
         node = self._router.directory.node_at(site)
         if node is None or node not in self._router.directory.members:
             return True
+        if self._router.directory.is_too_old(node):
+            return False
         is_foreign = operator_of(self._router, node) != operator_of(self._router, self._me)
         if is_foreign and job.row.spec.placement.operator:
             return False

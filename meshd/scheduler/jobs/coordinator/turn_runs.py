@@ -26,7 +26,7 @@ class TurnRun(NamedTuple):
 def last_run(job: ActiveJob | None) -> TurnRun:
     """Return the latest run of a turn's job, which is empty if the job is unknown.
 
-    The job's log stands for the standard error if the holder was lost, or runs release 0.7.0.
+    The job's log stands for the standard error if the holder was lost.
     """
     if job is None:
         return TurnRun()

@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from meshd.core import Effect
 from meshd.core.files import FILES_DISCARDED_NOTE
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.offers import has_unconfirmed_files, passed_files
+from meshd.scheduler.jobs.coordinator.offers import has_unconfirmed_files
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.states import FILES_UNPASSED
-from protocols import abilities
 
 
-def check_run(store: JobStore, directory: Directory, job: ActiveJob, number: int) -> list[Effect]:
+def check_run(store: JobStore, job: ActiveJob, number: int) -> list[Effect]:
     """Store a warning if the coordinator could not give a finished run its files."""
     row = job.shards[number]
     if row.reused or row.holder is None or job.row.spec.work(job.spec_of(number)).kind == "onnx":
@@ -26,8 +24,6 @@ def check_run(store: JobStore, directory: Directory, job: ActiveJob, number: int
         return _warn(store, job, number, "they did not arrive")
     if has_unconfirmed_files(job, number):
         return _warn(store, job, number, "the verifying nodes did not agree on them")
-    if not directory.supports(row.holder, abilities.PASSED_FILES) and passed_files(job, number):
-        return _warn(store, job, number, "its node runs release 0.4.0 or earlier")
     return []
 
 

@@ -110,7 +110,7 @@ def majority_output(made: Sequence[CopyOutput], agree: int, tolerance: float = 0
 def majority_files(made: Sequence[CopyOutput], output: Cid, agree: int) -> tuple[Cid, ...] | None:
     """Return the other files that at least `agree` nodes made along with `output`, or None.
 
-    A node of release 0.2.0 votes on the output alone, so it cannot confirm any files.
+    A vote that names the output alone confirms no files.
     """
     nodes: dict[tuple[Cid, ...], set[NodeId | None]] = {}
     for copy in made:

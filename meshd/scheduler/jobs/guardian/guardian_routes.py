@@ -8,7 +8,6 @@ from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.replication.gap_waits import GapForecast
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS
-from protocols import abilities
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 LINK_SETUP_NS = 2 * SECOND
@@ -55,7 +54,7 @@ class GuardianRoutes:
         return 0 if until is None else until - at + self._pace.stretch(LINK_SETUP_NS)
 
     def can_sleep(self, node: NodeId) -> bool:
-        return self._router.directory.supports(node, abilities.SLEEPING_GROUPS)
+        return self._router.directory.knows(node)
 
     def has_suspects(self) -> bool:
         return bool(self._router.directory.verdicts)

@@ -36,6 +36,7 @@ from meshd.scheduler.jobs.guardian.events import (
 )
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds, steady_guardians
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
+from meshd.scheduler.jobs.guardian.idle_groups import IdleGroups
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
 from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob, pushes_of
 from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
@@ -60,13 +61,11 @@ from meshd.scheduler.placement.replicas import choose_replicas
 from meshd.scheduler.replication import barriers
 from meshd.scheduler.replication.config import RaftConfig
 from meshd.scheduler.replication.copy_progress import FetchAdvancedAt
-from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
-from meshd.scheduler.replication.quiescence import FollowerQuiescence, LeaderQuiescence
+from meshd.scheduler.replication.leader import RETRY_NS
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
 from meshd.scheduler.replication.sleep import GroupSleep
 from meshd.scheduler.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
-from protocols import abilities
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
 from protocols.guard import (
@@ -106,15 +105,6 @@ At the limit, the oldest ended job is evicted first.
 
 ENDED_REPLICAS_MAX = 4_096
 """Number of records of ended jobs from which each new record evicts one of them."""
-
-EARLIER_GUARDIAN_JOBS_MAX = 1_024
-"""Maximum number of running jobs that a leader gives a guardian of release 0.4.0 or earlier.
-
-Such a guardian has room for 4,096 jobs of all leaders, and needs heartbeats for each of them.
-"""
-
-QUIESCE_FROM = 8
-"""Number of groups with the same leader and follower from which the idle ones are quiesced."""
 
 SEARCHES_MAX = 256
 """Number of jobs that may search for guardians in vain at the usual interval. More wait longer."""
@@ -164,7 +154,6 @@ class JobReplicator:
         me = self._me = context.me
         router = self._router = context.router
         self.routes = routes = GuardianRoutes(me, router, loads.gaps)
-        self._supports = context.directory.supports
         self._loads = loads
         self._pace = context.pace
         lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
@@ -175,19 +164,12 @@ class JobReplicator:
         self.replicas = self._table.replicas
         self.live = self._table.live
         self.identities = self._table.identities
-        self._leading = LeaderQuiescence(
-            routes.trip_ns, routes.forecast, self._pace, self._may_quiesce, self._on_resumed
-        )
-        self._following = FollowerQuiescence(
-            routes.trip_ns, routes.forecast, self._pace, self._on_resumed
-        )
+        self.idle = IdleGroups(me, router, routes, self._table, self._pace)
         self._alone: dict[JobId, LedJob] = {}
         """The jobs that had too few candidate guardians, or found no room."""
         self._attempts = Timers[JobId]()
         """The time of the next attempt to replicate each of those jobs."""
         self._events: list[ReplicationEvent] = []
-        self._founders: dict[NodeId, tuple[Incarnation, Instant]] = {}
-        """The incarnation in each follower's latest reply, and until when it is presumed alive."""
         self.memory = GuardianMemory.from_random(rng)
         self.departed = DepartedJobs()
         self.answer_if_removed: Callable[[NodeId, RaftMessage, Instant], list[Effect] | None]
@@ -306,10 +288,9 @@ class JobReplicator:
         replica.accept_by = None if accepted else now + self._pace.stretch(ACCEPT_NS)
         first = tuple(others[: wanted - 1])
         replica.allow_for_copy(self._router, self._me, first[0], job.copied_bytes, now)
-        answers = (self._founders.get(node) for node in first)
-        replica.is_seeded = at_once and all(answer and answer[1] > now for answer in answers)
+        replica.is_seeded = at_once and self.idle.have_answered(first, now)
         founders = first if replica.is_seeded else ()
-        rows |= founders_row({n: self._founders[n][0] for n in first if n in self._founders})
+        rows |= founders_row(self.idle.incarnations_of(first))
         replica.reported_rows = set(rows)
         output = replica.raft.bootstrap(rows, job.row.deadline, now, founders)
         effects += pushes_of(tuple(dict.fromkeys(job.blobs)), replica.raft.others)
@@ -340,16 +321,9 @@ class JobReplicator:
         return self._send(node, MemberRemoved(request.job, *held, request.ends_at), now)
 
     def replicate_checkpoint(self, checkpoint: CheckpointAvailable, now: Instant) -> list[Effect]:
-        """Tell a job's other guardians to fetch a shard's new checkpoint from this leader.
-
-        Earlier releases are not told if it depends on inputs, since they would use it with any.
-        """
+        """Tell a job's other guardians to fetch a shard's new checkpoint from this leader."""
         replica = self.replicas.get(checkpoint.job)
         nodes = replica.raft.others if replica else ()
-        if checkpoint.inputs is not None:
-            nodes = tuple(
-                node for node in nodes if self._supports(node, abilities.CHECKPOINT_INPUTS)
-            )
         return [self._send(node, checkpoint, now) for node in nodes]
 
     # --- events and timers ----------------------------------------------------------------------
@@ -379,8 +353,12 @@ class JobReplicator:
             message = protocols.GUARD.decode(arrived.payload)
         except ProtocolError as error:
             return [refusal(source, error)]
-        if isinstance(message, NodeHeartbeat | NodeHeartbeatReply):
-            return self._on_node_message(source, message, now)
+        if isinstance(message, NodeHeartbeat):
+            session = self.idle.following.on_heartbeat(source, message.session, now)
+            return [self._send(source, NodeHeartbeatReply(session, self._incarnation), now)]
+        if isinstance(message, NodeHeartbeatReply):
+            self.idle.on_heartbeat_reply(source, message, now)
+            return []
         name = message.job
         if "/" in name:  # A slash separates the job id from the row key in storage keys.
             bad_id = ProtocolError("bad-message", f"{name!r} is not a valid job id")
@@ -411,13 +389,13 @@ class JobReplicator:
             replica.raft.vouch(message.ends_at or now)
         output = replica.sleep.on_message(source, message, now)
         if isinstance(message, AppendReply) and source in replica.raft.others:
-            self._on_answer(source, message.incarnation, now)
+            self.idle.on_answer(source, message.incarnation, now)
             if message.traffic is not None:
                 replica.traffic[source] = Traffic(*message.traffic)
         if isinstance(message, AppendReply) and name in self.live:
-            self._leading.on_append_reply(replica.raft, source, message, now)
+            self.idle.leading.on_append_reply(replica.raft, source, message, now)
         elif isinstance(message, AppendRows) and name in self.live:
-            self._following.on_append(replica.raft, source, message, output, now)
+            self.idle.following.on_append(replica.raft, source, message, output, now)
         if output.refused:
             key, why = min(output.refused.items())
             reason = f"row {key!r} of job {name} cannot be read: {why}"
@@ -441,8 +419,8 @@ class JobReplicator:
     def _is_about_other_job(self, source: NodeId, message: RaftMessage) -> bool:
         """Return whether a message is from the Raft group of a different job with the same id.
 
-        Ids can collide where they are not identities: in a mesh with earlier releases, and among
-        their stored jobs. The deadline, in nanoseconds, tells such jobs apart.
+        Ids can collide where they are not identities, as among the jobs that early releases have
+        stored. The deadline, in nanoseconds, tells such jobs apart.
         """
         replica = self.replicas.get(message.job)
         ends_at = None if isinstance(message, AppendReply | VoteReply) else message.ends_at
@@ -463,8 +441,6 @@ class JobReplicator:
         replica = self.replicas.get(message.job)
         if replica is not None and source not in replica.strangers:
             replica.strangers = (*replica.strangers, source)[-GUARDIANS_MAX:]
-        if not self._supports(source, abilities.JOB_IDENTITIES):
-            return []
         return [self._send(source, JobExists(message.job, message.ends_at), now)]
 
     def _on_job_exists(self, source: NodeId, reply: JobExists, now: Instant) -> list[Effect]:
@@ -512,8 +488,8 @@ class JobReplicator:
             self._table.refresh(name, now)
 
     def wake(self, now: Instant) -> list[Effect]:
-        effects = [self._send(node, beat, now) for node, beat in self._leading.wake(now)]
-        self._following.wake(now)
+        effects = [self._send(node, beat, now) for node, beat in self.idle.leading.wake(now)]
+        self.idle.following.wake(now)
         for name in self._attempts.pop_due(now):
             job = self._alone.pop(name)
             if job.running:
@@ -528,59 +504,9 @@ class JobReplicator:
         return effects
 
     def next_deadline(self) -> Instant | None:
-        idle_at = (self._leading.timers.next_deadline(), self._following.timers.next_deadline())
+        idle = self.idle
+        idle_at = (idle.leading.timers.next_deadline(), idle.following.timers.next_deadline())
         return earliest(self._table.next_deadline(), self._attempts.next_deadline(), *idle_at)
-
-    # --- idle groups ----------------------------------------------------------------------------
-
-    def sleeping(self) -> list[ReplicatedJob]:
-        """Return the replicas that sleep or have only just woken."""
-        return [self.live[name] for name in sorted(self._table.sleeping)]
-
-    def rouse(self, job: JobId, now: Instant) -> None:
-        """Wake a job's group, because a user or a shard's holder is looking for its leader."""
-        if job in self._table.sleeping:
-            self.live[job].sleep.rouse(now)
-            self._table.refresh(job, now)
-
-    def review_sleep(self, now: Instant) -> None:
-        """Wake the groups for which a new verdict, presence or route is a sign of trouble."""
-        for replica in self.sleeping():
-            replica.sleep.review(now)
-            self._table.refresh(replica.raft.job, now)
-
-    def _may_quiesce(self, node: NodeId, now: Instant) -> bool:
-        """Return whether the idle groups that this node leads may share a heartbeat to `node`."""
-        if self._table.led_groups[node] < QUIESCE_FROM or not self._can_idle(node):
-            return False
-        is_retiring = self._router.outages.is_retiring
-        return not (is_retiring(self._me, now) or is_retiring(node, now))
-
-    def _can_idle(self, node: NodeId) -> bool:
-        return self._router.directory.supports(node, abilities.IDLE_GROUPS)
-
-    def _on_resumed(self, name: JobId, now: Instant) -> None:
-        replica = self.live[name]
-        if replica.leads and replica.membership.look_at <= now:
-            replica.membership.look_at = replica.raft.next_deadline() or now
-        self._table.refresh(name, now)
-
-    def _on_node_message(
-        self, source: NodeId, message: NodeHeartbeat | NodeHeartbeatReply, now: Instant
-    ) -> list[Effect]:
-        if isinstance(message, NodeHeartbeatReply):
-            self._leading.on_heartbeat_reply(source, message.session, now)
-            self._on_answer(source, message.incarnation, now)
-            return []
-        session = self._following.on_heartbeat(source, message.session, now)
-        return [self._send(source, NodeHeartbeatReply(session, self._incarnation), now)]
-
-    def _on_answer(self, node: NodeId, incarnation: Incarnation | None, now: Instant) -> None:
-        """Note a follower that may be a founding member of the next jobs, having room for them."""
-        if incarnation is None or not self._can_idle(node):
-            self._founders.pop(node, None)
-        else:
-            self._founders[node] = (incarnation, now + self._pace.stretch(LEADER_HEARTBEAT_NS))
 
     @property
     def _incarnation(self) -> Incarnation | None:
@@ -600,12 +526,11 @@ class JobReplicator:
             stored_blobs=(),
             incarnation=self.memory.incarnation_for(name),
             founders=lambda: founders_of(raft.rows),
-            lists_absent=lambda leader: self._supports(leader, abilities.JOB_IDENTITIES),
             is_retiring=self._router.outages.is_retiring,
             hands_over=False,
         )
         raft: RaftNode = RaftNode(self._me, name, config)
-        sleep = GroupSleep(raft, self.routes, self._may_quiesce)
+        sleep = GroupSleep(raft, self.routes, self.idle.may_quiesce)
         replica = ReplicatedJob(raft, sleep, self._holds, self._local_deadline)
         self._table.add(name, replica)
         return replica
@@ -640,8 +565,8 @@ class JobReplicator:
             effects += self._report_ready(name, replica, now)
         self._events += replica.take_changes(REPLICAS)
         if name in self.live:
-            self._leading.review(raft, now)
-            self._following.review(raft, now)
+            self.idle.leading.review(raft, now)
+            self.idle.following.review(raft, now)
         if replica.leads:
             effects += self._update_members(name, replica, now)
         self._table.refresh(name, now)
@@ -657,15 +582,13 @@ class JobReplicator:
         return rows + [self._send(node, message, now) for node, message in messages]
 
     def _identified(self, node: NodeId, message: RaftMessage, now: Instant) -> RaftMessage:
-        """Add the deadline, incarnations, sessions and progress, if `node` uses them."""
-        if not self._supports(node, abilities.JOB_IDENTITIES):
-            return message
+        """Add the deadline, incarnations, sessions and progress to a Raft message."""
         replica = self.replicas[message.job]
         raft = replica.raft
         ends_at = raft.hard_state.ends_at
         match message:
             case AppendRows() if message.job in self.live:
-                return self._leading.offer(raft, node, message, now)
+                return self.idle.leading.offer(raft, node, message, now)
             case AppendReply():
                 advances = map(self.fetch_advanced_at, replica.fetching)
                 message = replica.copy.report(raft, message, advances, now)
@@ -736,8 +659,7 @@ class JobReplicator:
         ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
         able = (node for node in ranked if needs.admits(router, node))
         able = (node for node in able if not router.outages.is_retiring(node, now))
-        led = self._table.led_groups
-        able = (n for n in able if led[n] < EARLIER_GUARDIAN_JOBS_MAX or self._can_idle(n))
+        able = (node for node in able if self.idle.has_room(node))
         return steady_guardians(router, self._me, able, ends_at, now)
 
     def _next_attempt(self, job: LedJob, now: Instant) -> Instant:
@@ -767,8 +689,7 @@ class JobReplicator:
 
     def _retire(self, name: JobId) -> None:
         self._table.retire(name)
-        self._leading.forget(name)
-        self._following.forget(name)
+        self.idle.forget(name)
 
     def _make_room(self) -> list[Effect]:
         """Evict the ended job with the earliest deadline if a limit on replicas is reached."""

@@ -293,7 +293,7 @@ def expected_run_ns(offer: Offer) -> Duration:
 def declared_size(offer: Offer) -> Size:
     """Return the slots and the memory that an offered shard asks for.
 
-    Only `reserved_mb` reserves memory, so the offers of release 0.4.0 reserve none.
+    Only `reserved_mb` reserves memory, so an offer without it reserves none.
     """
     return Size(offer.limits.slots, offer.limits.reserved_mb or 0)
 

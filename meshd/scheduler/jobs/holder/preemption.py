@@ -1,7 +1,7 @@
 """Preemption, in which a running shard with a checkpoint makes way for a more urgent one.
 
 The shard is handed back to its coordinator, which places it again from its checkpoint. A shard is
-preempted only after `CheckpointStored`, which a coordinator of release 0.4.0 never sends.
+preempted only after `CheckpointStored`.
 """
 
 from __future__ import annotations

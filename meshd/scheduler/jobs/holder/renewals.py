@@ -11,7 +11,6 @@ from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_FACTOR, RESTING_LEASE_NS
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.messenger import JOB_PORT
-from protocols import abilities
 from protocols.bounds import SHARDS_RENEWED_MAX
 from protocols.job import CheckpointSaved, JobMessage, Leased, LogOutput, Offer, Renew
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
@@ -185,8 +184,7 @@ class Renewals:
         for node, since in calm_since.items():
             if now < since + self._pace.stretch(REST_AFTER_NS):
                 continue
-            is_able = self._directory.supports(node, abilities.RESTING_LEASES)
-            if is_able and (epochs := self._gaps.epochs(node, now)):
+            if self._directory.knows(node) and (epochs := self._gaps.epochs(node, now)):
                 self._resting[node] = epochs
             else:
                 calm_since[node] = now

@@ -17,7 +17,6 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.power.supply import Usage
-from protocols.abilities import CHUNK_BATCHES, RECEIPT_BATCHES
 from protocols.job import CheckpointSaved, Finished, Leased, LogOutput, Renew
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.types import MILLISECOND, Cid, Instant, NodeId
@@ -126,13 +125,9 @@ class ShardReports:
             traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]),
             turn=event.turn or None,
         )
-        # Delay the report only if no shard needs this output and the leader supports batches.
+        # Delay the report only if no shard needs this output and the leader is known.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
-        is_batched = (
-            is_tiny
-            and shard.offer.sink
-            and self._directory.supports(shard.scheduler, RECEIPT_BATCHES)
-        )
+        is_batched = is_tiny and shard.offer.sink and self._directory.knows(shard.scheduler)
         effects = [] if is_batched else self.flush(now)
         self._unreported.append((shard, receipt, event.data))
         if is_batched and has_more and len(self._unreported) < BATCH_SHARDS_MAX:
@@ -173,10 +168,6 @@ class ShardReports:
         rate_bps = self._rates.to_bps(sink, now)
         bytes_max = pushed_bytes_max(rate_bps)
         small = {cid: data for cid, data in outputs.items() if len(data) <= bytes_max}
-        if (
-            len(small) > 1
-            and rate_bps >= THIN_BPS
-            and self._directory.supports(sink, CHUNK_BATCHES)
-        ):
+        if len(small) > 1 and rate_bps >= THIN_BPS and self._directory.knows(sink):
             return self._messenger.push_batches(sink, small, now)
         return [self._messenger.push(sink, cid, data, now) for cid, data in small.items()]

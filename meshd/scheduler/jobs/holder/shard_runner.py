@@ -64,7 +64,6 @@ from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
 from meshd.scheduler.power.supply import PowerSupply
-from protocols.abilities import RUN_REPORTS
 from protocols.job import (
     DISPLACED,
     JOB_END_CODES,
@@ -107,7 +106,7 @@ class ShardRunner:
     """Accepts, queues and runs shards within the node's slots, and publishes the node's load.
 
     Args:
-        forecast_end: Returns how far ahead this node may forecast its power, or None if it may not.
+        forecast_end: Returns how far ahead this node may forecast its power.
     """
 
     def __init__(
@@ -119,7 +118,7 @@ class ShardRunner:
         supply: PowerSupply,
         receipts: ReceiptSigner,
         gaps: Gaps,
-        forecast_end: Callable[[Instant], Instant | None],
+        forecast_end: Callable[[Instant], Instant],
     ) -> None:
         me = self._me = context.me
         pace = context.pace
@@ -244,7 +243,7 @@ class ShardRunner:
             effects += self._start(now)
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
         may_delay = is_in_batch and offer.sink and offer.waits_ns is None
-        if may_delay and self._directory.supports(scheduler, RUN_REPORTS):
+        if may_delay and self._directory.knows(scheduler):
             return effects + (self._reports.accept_later(shard, now) if lease in self.held else [])
         return [*effects, self._messenger.send(scheduler, Accept(*lease), now)]
 
@@ -265,7 +264,7 @@ class ShardRunner:
         """Record an accepted shard, and queue its task if it has one."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
-        if offer.state is not None and self._directory.supports(scheduler, RUN_REPORTS):
+        if offer.state is not None and self._directory.knows(scheduler):
             shard.secured_ns = offer.ran_ns
         self.held[shard.lease] = shard
         if task is not None:
@@ -492,7 +491,7 @@ class ShardRunner:
         if shard is None:
             return []
         inputs = shard.inputs_digest if shard.offer.inputs else None
-        wants_ack = self._directory.supports(shard.scheduler, RUN_REPORTS) or None
+        wants_ack = self._directory.knows(shard.scheduler) or None
         latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, wants_ack)
         shard.saved = (*shard.saved, latest)[-SAVED_MAX:]
         self._blobs.update(shard)
@@ -595,12 +594,7 @@ class ShardRunner:
         self.bidder.set_replica_load(slots, now)
         return self._start(now)
 
-    def beacon(
-        self,
-        now: Instant,
-        gap_ns: Duration = BEACON_GAP_NS,
-        may_hold: Callable[[], bool] = lambda: False,
-    ) -> list[Effect]:
+    def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
         """Publish the node's current load if a beacon is due. Call this after every change."""
         if self.held and self.beacon_publisher.is_rate_limited(now, gap_ns):
             self.bidder.refresh(now)
@@ -608,12 +602,11 @@ class ShardRunner:
         load = self.bidder.current_load(now)
         is_idle = load.power is not None and not (load.running or load.queued or load.wait_ns)
         predict = self._predict if is_idle else None
-        return self.beacon_publisher.update(load, now, gap_ns, predict, may_hold)
+        return self.beacon_publisher.update(load, now, gap_ns, predict)
 
     def _predict(self, now: Instant) -> PowerForecast | None:
         """Return the forecast that may stand for this idle node's next beacons, or None."""
-        end = self._forecast_end(now)
-        return None if end is None else self.bidder.forecast(now, end)
+        return self.bidder.forecast(now, self._forecast_end(now))
 
     def current_load(self, now: Instant) -> Beacon:
         """Return the load that the node would publish now."""
@@ -690,7 +683,7 @@ class ShardRunner:
 
     def _watch_run(self, shard: HeldShard, now: Instant) -> None:
         """Have a run reported when it is overdue, if its coordinator can use such a report."""
-        if self._directory.supports(shard.scheduler, RUN_REPORTS) and not is_piped(shard.offer):
+        if self._directory.knows(shard.scheduler) and not is_piped(shard.offer):
             slots = self.policy.slots
             speed = shard.speed * slots / (slots + self.bidder.replica_slots)
             self._overdue.watch(shard, round(shard.run_ns / speed), now)

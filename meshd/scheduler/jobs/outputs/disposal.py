@@ -28,7 +28,6 @@ from meshd.scheduler.jobs.outputs.census import (
 from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase, ShardRow
-from protocols import abilities
 from protocols.features import FILES
 from protocols.files import (
     CHANGES_MAX,
@@ -198,8 +197,8 @@ class OutputDisposal:
             return []
         effects = self.retries.send(job, sorted(stale), None, now)
         for node, files in sorted(stale.items()):
-            is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
-            if is_able and not self._absences.is_presumed_lost(node, now):
+            is_known = self._router.directory.knows(node)
+            if is_known and not self._absences.is_presumed_lost(node, now):
                 request = DiscardOutputs(tuple(files[:CHANGES_MAX]))
                 effects.append(self._courier.send(node, request, now))
                 effects.append(FilesWanted((node,), follow=False))

@@ -27,7 +27,6 @@ from meshd.scheduler.jobs.outputs.census import (
 from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import OUTPUTS_UNCONFIRMED, JobView, Phase, ShardRow
-from protocols import abilities
 from protocols.job import AskKept, JobMessage, ShardsKept
 from protocols.types import MINUTE, SECOND, Duration, Instant, JobId, NodeId
 
@@ -141,7 +140,7 @@ class LossDetector:
             nodes.discard(node)
 
     def _can_answer(self, node: NodeId) -> bool:
-        return self._router.directory.supports(node, abilities.LOSS_REPAIR)
+        return self._router.directory.knows(node)
 
     def _is_in_contact(self, node: NodeId, now: Instant) -> bool:
         return self._absences.availability(node, now).state is Reachability.IN_REACH

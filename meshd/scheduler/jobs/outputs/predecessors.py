@@ -60,7 +60,6 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.source_names import held_label, output_source_name, source_name
 from meshd.scheduler.jobs.states import Following, JobStatus, JobView, Phase
 from meshd.scheduler.jobs.timing import FETCH_NS, earliest
-from protocols import abilities
 from protocols.bounds import SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.codecs import RECOVERY
 from protocols.errors import ProtocolError
@@ -273,8 +272,7 @@ class Predecessors:
 
     def _may_answer(self, node: NodeId) -> bool:
         """Return whether another node may know the question. In a lattice, few nodes are known."""
-        is_able = self._directory.supports(node, abilities.JOB_RECOVERY)
-        return node != self._me and (is_able or node not in self._directory.members)
+        return node != self._me and not self._directory.is_too_old(node)
 
     def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
         page = None

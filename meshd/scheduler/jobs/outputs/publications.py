@@ -69,7 +69,6 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.jobs.timing import earliest
 from meshd.scheduler.placement.messenger import JOB_PORT
-from protocols import abilities
 from protocols.codecs import FILE, JOB
 from protocols.errors import ProtocolError
 from protocols.files import (
@@ -463,7 +462,7 @@ class Publications(DeadlineReporter):
         directory = self._router.directory
         others = (node for node in directory.members if node != self._me)
         others = (node for node in others if not self.absences.is_lost(node, now))
-        able = (node for node in others if directory.supports(node, abilities.SECOND_COPIES))
+        able = filter(directory.knows, others)
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
     def _without_holder(self, made: _Made, leader: NodeId, now: Instant) -> list[Effect]:
@@ -492,7 +491,7 @@ class Publications(DeadlineReporter):
         router = self._router
         states = (self.absences.availability(node, now).state for node in awaited)
         may_return = not awaited or any(state is not Reachability.OUT_OF_REACH for state in states)
-        if may_return or not router.directory.supports(leader, abilities.LOSS_REPAIR):
+        if may_return or not router.directory.knows(leader):
             made.alone_since = None
             return []
         steady = router.steady.read(now)

@@ -32,7 +32,6 @@ from meshd.network.retries import RetryQueue
 from meshd.routing.availability import AwaitedRole
 from meshd.scheduler.jobs.outputs.census import OutputCensus, as_outputs
 from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
-from protocols import abilities
 from protocols.files import (
     CHANGES_MAX,
     SECOND_COPY,
@@ -67,7 +66,7 @@ class _Partner:
     lacking: dict[PublishedFile, bool] = field(default_factory=dict)
     """The files that it lacks, each with whether it has never had them."""
     unlisted: frozenset[PublishedFile] = frozenset()
-    """The files that it lacks and cannot be asked for, because it runs release 0.5.0."""
+    """The files that it lacks and cannot be asked for, because its presence is unknown."""
     is_compared: bool = True
     compared_at: Instant = 0
     lost_at: Instant | None = None
@@ -145,17 +144,17 @@ class SecondCopies:
             self.retries.add(node, now + self._router.pace.stretch(SECOND))
 
     def on_listed(self, node: NodeId, now: Instant) -> None:
-        """Find the files that a partner lacks. Release 0.5.0 cannot say if it has removed them."""
+        """Find the files that a partner lacks. An unknown partner is not asked for them."""
         partner = self._partners.get(node)
         steady = self._router.steady.read(now)
         if partner is None or not self._needs_list(node, steady):
             return
         there = self._census.files_of(node)
-        is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
+        is_known = self._router.directory.knows(node)
         shared = self.shared_with(node)
         lacking = [f for f in shared if f.name not in there or there[f.name].cid != f.cid]
-        partner.lacking = {file: partner.lacking.get(file, False) for file in lacking if is_able}
-        partner.unlisted = frozenset(() if is_able else lacking)
+        partner.lacking = {file: partner.lacking.get(file, False) for file in lacking if is_known}
+        partner.unlisted = frozenset(() if is_known else lacking)
         partner.is_compared = True
         partner.compared_at = steady
         self.retries.add(node, now)
@@ -232,7 +231,6 @@ class SecondCopies:
         steady = self._router.steady.read(now)
         unfit = {
             node,
-            *self._router.directory.lacking(abilities.LOSS_REPAIR),
             *(n for n, each in self._partners.items() if steady < each.refuses_until),
             *(n for n in self._router.directory.members if self._absences.is_presumed_lost(n, now)),
         }

@@ -20,7 +20,6 @@ from meshd.network.retries import RetryQueue
 from meshd.scheduler.jobs.outputs.census import as_outputs
 from meshd.scheduler.jobs.outputs.second_copies import REPAIRING, SecondCopies
 from meshd.scheduler.jobs.outputs.unsettled import UnsettledPublications
-from protocols import abilities
 from protocols.files import (
     CHANGES_MAX,
     FIRST_COPY,
@@ -90,8 +89,8 @@ class SurplusCopies:
 
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         copies = [file for file in self._copies.shared_with(node) if file.copy == SECOND_COPY]
-        is_able = self._router.directory.supports(node, abilities.LOSS_REPAIR)
-        if not copies or not is_able or self._absences.is_presumed_lost(node, now):
+        is_known = self._router.directory.knows(node)
+        if not copies or not is_known or self._absences.is_presumed_lost(node, now):
             self._comparisons.pop(node, None)
             self.retries.remove(node)
             return []

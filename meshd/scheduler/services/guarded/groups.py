@@ -46,7 +46,6 @@ from meshd.scheduler.services.guarded.record import (
 from meshd.scheduler.services.guarded.recruitment import Recruitment
 from meshd.scheduler.services.guarded.state_rows import row_bytes_max, state_row
 from meshd.scheduler.services.unguarded import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERVICES_MAX
-from protocols import abilities
 from protocols.errors import ProtocolError
 from protocols.guard import AppendReply, AppendRows, RaftMessage
 from protocols.jobspec import PlacementSpec
@@ -127,9 +126,9 @@ class ServiceGroups:
         return effects + self._after(group, output, now)
 
     def _takes_row(self, node: NodeId, state: bytes, now: Instant) -> bool:
-        """Return whether a follower's release and its route allow a state to travel in a row."""
-        is_able = self._context.router.directory.supports(node, abilities.STATE_ROWS)
-        return is_able and len(state) <= row_bytes_max(self._rates.to_bps(node, now))
+        """Return whether a follower is known, and its route lets a state travel in a row."""
+        is_known = self._context.router.directory.knows(node)
+        return is_known and len(state) <= row_bytes_max(self._rates.to_bps(node, now))
 
     def end(self, group: ServiceGroup, reason: str, now: Instant) -> list[Effect]:
         """Propose the end of a service, with the error code of a cancellation or else ""."""
@@ -241,7 +240,6 @@ class ServiceGroups:
             stored_blobs=self._context.pins,
             incarnation=replicator.memory.incarnation_for(name),
             founders=dict,  # Every guardian but the first begins as a learner.
-            lists_absent=lambda leader: True,
             is_retiring=lambda node, now: self.recruitment.should_leave(group, node, now),
             hands_over=True,
         )

@@ -141,10 +141,10 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         """Return a running service if this node leads it, and has committed in its term."""
         return self._led.get(group)
 
-    def old_guardians(self, group: ServiceGroup) -> list[NodeId]:
-        """Return the members and learners for whose sake a record keeps the inline format."""
+    def unknown_guardians(self, group: ServiceGroup) -> list[NodeId]:
+        """Return the unknown members and learners, for whose sake a record stays inline."""
         others = group.raft.others if group.newest.is_inline else ()
-        return [node for node in others if self._groups.recruitment.is_old(node)]
+        return [node for node in others if not self._router.directory.knows(node)]
 
     def next_deadline(self) -> Instant | None:
         looks = (service.look_at for service in self._led.values())
@@ -215,7 +215,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         service = self._leading(group, now)
         if not _is_new(service, request, update_text(spec)):
             return []
-        if fault := self._old_guardian_fault(service, "be updated"):
+        if fault := self._unknown_guardian_fault(service, "be updated"):
             raise MeshError("old-guardian", fault)
         update = ProgramUpdate(
             request, spec, now + self._router.pace.stretch(TRIAL_WAIT_NS), every_ns
@@ -449,7 +449,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         """Commit the new program or its refusal. No turn starts before that."""
         request = (update.request, update_text(update.spec))
         old = service.group.newest_definition
-        if failure is None and (fault := self._old_guardian_fault(service, "be updated")):
+        if failure is None and (fault := self._unknown_guardian_fault(service, "be updated")):
             failure = TurnFailure("old-guardian", fault)  # It has joined during the trial turn.
             service.row = replace(service.row, spec=old.spec, every_ns=old.every_ns, version=None)
         if failure is not None:
@@ -463,15 +463,15 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         )
 
     def _answers_fault(self, service: LedService) -> str:
-        return self._old_guardian_fault(service, "use $MESHD_ANSWERS")
+        return self._unknown_guardian_fault(service, "use $MESHD_ANSWERS")
 
-    def _old_guardian_fault(self, service: LedService, action: str) -> str:
-        """Return the message that guardians of an earlier release prevent an action, or ""."""
-        names = sorted(map(self._router.directory.name_of, self.old_guardians(service.group)))
+    def _unknown_guardian_fault(self, service: LedService, action: str) -> str:
+        """Return the message that unknown guardians prevent an action, or ""."""
+        names = sorted(map(self._router.directory.name_of, self.unknown_guardians(service.group)))
         if not names:
             return ""
-        reason = "while a guardian runs an earlier release of meshd"
-        return f"{service.name} cannot {action} {reason}; upgrade {some_names(names, 3)}"
+        reason = "while the release of a guardian is unknown or too old"
+        return f"{service.name} cannot {action} {reason}; check {some_names(names, 3)}"
 
     def _propose(
         self,
@@ -484,7 +484,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         """Propose a state with new outcomes and rows, in a format that all guardians can read."""
         group = service.group
         state = replace(state, writes_answers=service.row.writes_answers)
-        if state.fits_inline(outcomes) or self.old_guardians(group):
+        if state.fits_inline(outcomes) or self.unknown_guardians(group):
             return self._groups.propose(group, state.with_inline(outcomes), rows, now)
         state, written = state.with_rows(group.raft.pending_rows, outcomes)
         return self._groups.propose(group, state, rows | written, now)

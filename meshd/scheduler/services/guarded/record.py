@@ -1,9 +1,7 @@
 """The replicated record of a service: its definition, its state and the outcomes of its requests.
 
-A record starts in the inline format, which release 0.7.0 shares and whose register holds all
-outcomes. When it outgrows that format, and no guardian needs it, they move to the rows of
-`outcomes`. That release cannot decode the register from then on, so it never runs a service whose
-ids or updated program it would overlook.
+A record starts in the inline format, whose register holds all outcomes. When it outgrows that
+format, and the presences of all guardians are known, the outcomes move to the rows of `outcomes`.
 """
 
 from __future__ import annotations
@@ -126,7 +124,7 @@ class ServiceState(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_inline(self) -> bool:
-        """Whether the record has the format that guardians of release 0.7.0 can read."""
+        """Whether the record has the inline format, whose register holds all outcomes."""
         return self.outcomes is not None
 
     def answer_states(self, later: Sequence[RequestOutcome] = ()) -> tuple[Cid, ...]:

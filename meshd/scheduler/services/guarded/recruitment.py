@@ -18,7 +18,6 @@ from meshd.scheduler.placement.replicas import AHEAD_MAX_NS, choose_replicas
 from meshd.scheduler.replication.admission import is_forming
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.record import ServiceDefinition
-from protocols import abilities
 from protocols.features import guardian_features
 from protocols.jobspec import JobSpec
 from protocols.types import Instant, NodeId
@@ -59,10 +58,6 @@ class Recruitment:
         """Return whether a service belongs in orbit, and a node is not there."""
         return definition.in_orbit and self._router.directory.satellite(node) is None
 
-    def is_old(self, node: NodeId) -> bool:
-        """Return whether a node is not known to read more than the inline format of a record."""
-        return node != self._me and not self._router.directory.supports(node, abilities.SEALED_IDS)
-
     def candidates(
         self, group: ServiceGroup, taken: Collection[NodeId], now: Instant
     ) -> list[NodeId]:
@@ -81,7 +76,6 @@ class Recruitment:
                 node
                 for node in self._ranked(definition.spec, taken, ends_at, now)
                 if not self.is_grounded(definition, node)
-                if group.newest.is_inline or not self.is_old(node)
             ]
 
         until = contact_horizon(router, now)
@@ -112,14 +106,14 @@ class Recruitment:
             return True
         is_retiring = self._router.outages.is_retiring(node, now)
         directory = self._router.directory
-        if node in directory.members and self.is_old(node) and not group.newest.is_inline:
+        if node != self._me and directory.is_too_old(node):
             return True  # It was rolled back, and may answer although it can store no state.
         is_known = node in directory.members or directory.site(node) is not None
         return is_retiring or (is_known and self.is_grounded(group.definition, node))
 
     def _can_guard(self, spec: JobSpec, node: NodeId) -> bool:
         return (
-            self._router.directory.supports(node, abilities.GUARDED_SERVICES)
+            self._router.directory.knows(node)
             and not missing_features(self._router, node, guardian_features(spec))
             and self._ownership.has_say(node, self._me)
         )
