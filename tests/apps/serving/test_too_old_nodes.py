@@ -47,5 +47,5 @@ async def test_a_node_that_is_too_old_is_named_and_hosts_no_model(tmp_path: Path
             await serve(station, package, "named", on=["old"])
         await serve(station, package, "digits", replicas=2)
         replicas = station.api.models.served_model("digits").replicas
-        assert [row.name for row in replicas] == ["new"]
+        assert [row.node_name for row in replicas] == ["new"]
         assert not old.api.models.groups.by_model
