@@ -215,7 +215,7 @@ def test_more_jobs_than_one_question_holds_are_recovered():
     assert {world.node("a").scheduler.find(job).row.status for job in jobs} == {"cancelled"}
 
 
-def test_guardians_of_an_earlier_release_are_asked_only_after_their_upgrade():
+def test_guardians_that_were_rolled_back_are_asked_only_after_their_upgrade():
     def run_with(features):
         for name in "bc":
             world.kill(name)
@@ -224,9 +224,9 @@ def test_guardians_of_an_earlier_release_are_asked_only_after_their_upgrade():
         world.run_for(20 * SECOND)
 
     world = full_mesh("abc")
-    run_with(tuple(each for each in NODE_FEATURES if each != OLDEST_PEER))
     backup = begin(world)
     world.run_for(10 * SECOND)
+    run_with(tuple(each for each in NODE_FEATURES if each != OLDEST_PEER))
     restore(world, backup)
     world.run_for(20 * SECOND)
     assert shown(world) == (JOB, "unknown")
