@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import shlex
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -80,7 +79,6 @@ class _Target:
     is_seen: bool
     """Whether the daemon has seen the node's certificate."""
     is_revoked: bool
-    is_too_old: bool
 
 
 def renew(
@@ -163,7 +161,6 @@ def _targets(authority: CertificateAuthority, listing: Mapping[str, Any]) -> lis
                 ends_at=parse_time(row["not_after"], 0) if row else issued.not_after,
                 is_seen=row is not None,
                 is_revoked=issued.revoked or (row["revoked"] if row else issued.serial in revoked),
-                is_too_old=row is not None and not row["renewable"],
             )
     return list(targets.values())
 
@@ -197,8 +194,6 @@ def _find(text: str, targets: Sequence[_Target], listing: Mapping[str, Any]) -> 
     if found[0].is_revoked:
         message = f"the certificate of {found[0].name} is revoked, so it cannot be renewed"
         raise MeshError("certificate-revoked", message)
-    if found[0].is_too_old:
-        raise MeshError("node-too-old", _manual_steps(found[0]))
     return found[0]
 
 
@@ -213,22 +208,9 @@ def _select(targets: Sequence[_Target], now: Instant, within_ns: Duration | None
             continue
         if each.ends_at <= now:
             print_warning(f"the certificate of {each.name} has expired; name it to renew it")
-        elif each.is_too_old:
-            print_warning(_manual_steps(each))
         else:
             selected.append(each)
     return selected
-
-
-def _manual_steps(target: _Target) -> str:
-    issued = target.issued
-    flags = [*(["--site", issued.site] if issued.site else [])]
-    flags += [word for role in issued.roles for word in ("--role", role)]
-    return (
-        f"{target.name} runs release 0.4.0 or earlier, which cannot be renewed over the mesh; "
-        f"upgrade it, or run `{shlex.join(['meshd', 'operator', 'sign', issued.node, *flags])}`, "
-        "replace its node.cert with the new file, and restart its daemon"
-    )
 
 
 def _lifetime(

@@ -170,7 +170,12 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
     _check_named_nodes(context, spec)
     beacons = _usable_beacons(context, spec)
     relay = context.me if context.node.config.is_relay else None
-    has_workers = any(each.slots and each.kinds for node, each in beacons.items() if node != relay)
+    is_too_old = context.node.router.directory.is_too_old
+    has_workers = any(
+        each.slots and each.kinds
+        for node, each in beacons.items()
+        if node != relay and not is_too_old(node)
+    )
     if context.node.roll_calls and not (has_workers or spec.placement.nodes):
         return []  # Zone summaries may show capacity beyond the neighbourhood.
     for kind in dict.fromkeys(spec.work(shard).kind for shard in spec.shards):
@@ -253,7 +258,11 @@ def _allowed_nodes(
     nodes = list(beacons)
     refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
-    if len(refused) == len(nodes) or (features_of(spec) and len(able_nodes) < copies):
+    needs_upgrade = not context.node.roll_calls and any(
+        beacons[node].slots and context.node.router.directory.is_too_old(node) for node in nodes
+    )
+    is_short = len(able_nodes) < copies
+    if len(refused) == len(nodes) or (is_short and (features_of(spec) or needs_upgrade)):
         unable = [node for node in nodes if node not in able_nodes]
         if work.image:  # The platform of a node that runs images says most.
             unable.sort(key=lambda n: not image_platforms_in(advertised_by(context.node.router, n)))

@@ -1,4 +1,4 @@
-"""A node that is too old is named as such, and has no part in a served model."""
+"""A node that is too old is named as such, and gets no served model and no job."""
 
 import json
 from functools import partial
@@ -12,8 +12,10 @@ from meshd.cli.doctor import doctor
 from meshd.cli.status import nodes
 from meshd.core import SkyRulesChanged
 from meshd.examples import DIGITS
+from meshd.node.requests.job_admission import check_candidates
 from protocols.errors import MeshError
 from protocols.features import OLDEST_PEER, V10
+from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import NodeId
 from tests.apps.serving.serving_daemons import serve, star
 from tests.daemon.conftest import until
@@ -21,15 +23,25 @@ from tests.daemon.conftest import until
 pytestmark = pytest.mark.long
 
 
+async def downgrade(daemon, observer) -> None:
+    """Let a daemon advertise an old release, and wait until another has learned of it."""
+    features = tuple(name for name in daemon.node.config.features if name not in (OLDEST_PEER, V10))
+    daemon.context.driver.post(SkyRulesChanged(features, ()))
+    await until(lambda: observer.node.router.directory.is_too_old(daemon.context.me))
+
+
+async def test_work_that_only_an_old_node_could_run_is_refused(tmp_path: Path) -> None:
+    async with star(tmp_path, "old") as (group, station):
+        await downgrade(group.fleet.daemons["old"], station)
+        with pytest.raises(MeshError, match="upgrade old"):
+            check_candidates(station.context, JobSpec("job", "onnx", (ShardSpec(),)))
+
+
 async def test_a_node_that_is_too_old_is_named_and_hosts_no_model(tmp_path: Path, capsys) -> None:
     async with star(tmp_path, "old", "new") as (group, station):
         old = group.fleet.daemons["old"]
-        features = tuple(
-            name for name in old.node.config.features if name not in (OLDEST_PEER, V10)
-        )
-        old.context.driver.post(SkyRulesChanged(features, ()))
+        await downgrade(old, station)
         directory = station.node.router.directory
-        await until(lambda: directory.is_too_old(old.context.me))
         assert not directory.is_too_old(NodeId("unknown"))
 
         async def output_of(command, **options) -> str:
@@ -48,4 +60,4 @@ async def test_a_node_that_is_too_old_is_named_and_hosts_no_model(tmp_path: Path
         await serve(station, package, "digits", replicas=2)
         replicas = station.api.models.served_model("digits").replicas
         assert [row.node_name for row in replicas] == ["new"]
-        assert not old.api.models.groups.by_model
+        assert not old.api.models.serving.controllers.groups.by_model
