@@ -72,7 +72,7 @@ class LinkCalls:
         client = self._client.patient(count * (interval_s + PING_S))
         return dict(client.post("/v1/ping", node=node, count=count, interval_s=interval_s))
 
-    def route(self, source: str, target: str, **options: str | float | None) -> dict[str, Any]:
+    def route(self, /, source: str, target: str, **options: str | float | None) -> dict[str, Any]:
         """Predict the route between two nodes or sites, as `meshd route --json` does.
 
         Args:

@@ -180,7 +180,25 @@ def fault_of(line: str) -> str | None:
     if arguments is None:
         return None
     today = _arguments(found, member)
-    return None if today is not None and accepts(today, arguments) else f"takes ({today})"
+    calls = _promised_calls(owner, member, arguments)
+    if today is not None and all(accepts(today, call) for call in calls):
+        return None
+    return f"takes ({today})"
+
+
+def _promised_calls(owner: str, member: str | None, arguments: str) -> list[str]:
+    """Return the lists of arguments that a line promises, which is usually just its own.
+
+    Up to 0.9.0, some methods of `AsyncMesh` passed `**options` on to `Mesh`. That promises the
+    arguments which any release's `Mesh` took, and not arbitrary keywords.
+    """
+    named, stars, _ = arguments.partition("**")
+    if owner != "meshd.client:AsyncMesh" or not stars:
+        return [arguments]
+    start = f"{PREFIX}meshd.client:Mesh.{member}("
+    blocking = {line for lines in frozen_names().values() for line in lines if start in line}
+    assert blocking, f"no release has frozen Mesh.{member}"
+    return [named.removesuffix(", "), *(line[len(start) : -1] for line in sorted(blocking))]
 
 
 def accepts(today: str, earlier: str) -> bool:

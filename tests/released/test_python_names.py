@@ -9,6 +9,7 @@ from operator import attrgetter
 import msgspec
 import pytest
 
+from meshd.client import AsyncMesh, Mesh
 from meshd.scheduler.jobs.coordinator.split import ChildJob, SplitState
 from protocols.jobspec import JobSpec, Placement, Region, ShardSpec, Stage
 from protocols.types import SECOND
@@ -87,6 +88,18 @@ def test_an_imported_class_gains_only_the_members_in_the_table(monkeypatch) -> N
 )
 def test_a_lost_name_is_noticed(line: str, fault: str) -> None:
     assert fault_of(line) == fault
+
+
+def test_a_keyword_that_was_passed_on_to_the_blocking_client_is_promised(monkeypatch) -> None:
+    line = "python meshd.client:AsyncMesh.send(node, body, **options)"
+    assert fault_of(line) is None
+
+    def send(self, node, body, port="inbox"):
+        """Lacks `lifetime_s` and the other keywords of `Mesh.send`."""
+
+    send.__module__ = Mesh.__module__
+    monkeypatch.setattr(AsyncMesh, "send", send)
+    assert fault_of(line) == "takes (node, body, port=)"
 
 
 @pytest.mark.parametrize(

@@ -72,6 +72,16 @@ NEVER_TRUE = {
 """What 0.1.0 described and did not answer: it is a list of objects, letters without a state, and
 operators as objects. The answers are those of then; the description is made from them now."""
 
+PASSED_ON = {
+    "meshd.client.AsyncMesh.jobs(filters)",
+    *(
+        f"meshd.client.AsyncMesh.{method}(options)"
+        for method in ("run", "send", "start_service", "start_standing", "submit", "update_service")
+    ),
+}
+"""The names of `**` parameters, which no caller types. test_python_names.py checks the keywords
+that they stood for."""
+
 
 def test_every_release_is_frozen() -> None:
     """`python -m tests.released VERSION` freezes one. A `.dev` version is not a release."""
@@ -85,7 +95,7 @@ def test_every_name_that_users_type_or_import_is_still_there(release: Path) -> N
     promised = (release / "surface.txt").read_text(encoding="utf-8").splitlines()
     assert len(promised) > 1_000
     resolved = frozen_names()[release.name]  # by test_python_names.py, as they may be aliases
-    assert sorted({*promised} - {*surface(), *resolved} - NEVER_TRUE) == []
+    assert sorted({*promised} - {*surface(), *resolved} - NEVER_TRUE - PASSED_ON) == []
 
 
 @pytest.mark.long
