@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Annotated, Literal
 
 import typer
-from typer._completion_shared import get_completion_script
 
 from meshd.base.names import base_characters, fold
+from meshd.cli.private_typer import get_completion_script
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_bytes
 from protocols.errors import MeshError

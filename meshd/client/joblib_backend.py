@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from joblib import ParallelBackendBase
-from joblib._parallel_backends import AutoBatchingMixin
+from joblib.parallel import AutoBatchingMixin
 
 from meshd.client.executor import MeshExecutor
 from meshd.client.executor_futures import MeshFuture, stop_calls

@@ -18,10 +18,9 @@ from random import Random
 from typing import Any, TypeAlias
 
 import trio
-from trio import _core as trio_core
-from trio import _threads as trio_threads
 from trio.testing import active_thread_count  # type: ignore[attr-defined]
 
+from meshd.host.adapters import private_trio
 from meshd.host.adapters.clock import MissionClock
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration, Instant
@@ -137,7 +136,7 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
         """
         if deadline <= self._seconds:
             return 0.0
-        if self._holds or active_thread_count() or _waits_for_idle():
+        if self._holds or active_thread_count() or private_trio.waits_for_idle():
             return math.inf
         due = math.inf if deadline == math.inf else math.ceil(deadline * SECOND - _SLACK_NS)
         first = self._calls[0][0] if self._calls else math.inf
@@ -246,17 +245,15 @@ def make_scheduling_deterministic() -> None:
     for deterministic scheduling, which pytest-trio also uses, and replaces trio's random generator
     and thread starter.
     """
-    vars(trio_core._run)["_ALLOW_DETERMINISTIC_SCHEDULING"] = True
-    if not isinstance(trio_core._run._r, _Ties):
-        vars(trio_core._run)["_r"] = _Ties(trio_core._run._r.getrandbits(64))
-    vars(trio_threads)["start_thread_soon"] = _start_thread
+    private_trio.shuffle_tasks_with(_Ties)
+    private_trio.start_threads_with(_start_thread)
 
 
 class _Ties(Random):
     """A replacement for trio's random generator that lets a `SimClock` order task batches."""
 
     def shuffle(self, batch: Any) -> None:
-        clock = trio_core._run.GLOBAL_RUN_CONTEXT.runner.clock
+        clock = private_trio.clock_of_loop()
         if isinstance(clock, SimClock):
             clock.order_batch(batch)
         else:
@@ -285,8 +282,3 @@ def _start_thread(
         clock.run_thread(work, deliver, name)
     else:
         trio.lowlevel.start_thread_soon(work, deliver, name)
-
-
-def _waits_for_idle() -> bool:
-    """Return whether a task is in `wait_all_tasks_blocked`, which must return before time moves."""
-    return bool(trio_core._run.GLOBAL_RUN_CONTEXT.runner.waiting_for_idle)

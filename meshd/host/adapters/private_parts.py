@@ -1,6 +1,7 @@
-"""The private parts of asyncio, threading, trio and pytest that simulating users' programs needs.
+"""The private parts of asyncio, threading and pytest that simulating users' programs needs.
 
 The tests of real waits, of program styles and of the pytest plugin fail if one of them changes.
+The private parts of trio and anyio are in `private_trio.py` and `private_anyio.py`.
 """
 
 from __future__ import annotations
@@ -10,11 +11,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import Any
-
-
-def entry_queue_of(token: Any) -> Any:
-    """Return the queue of calls behind a `TrioToken`, which has `run_sync_soon` and `size`."""
-    return token._reentry_queue
 
 
 def size_of(executor: ThreadPoolExecutor) -> int:

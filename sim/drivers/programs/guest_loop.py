@@ -15,7 +15,7 @@ from typing import Any
 import outcome
 import trio
 
-from meshd.host.adapters.private_parts import entry_queue_of
+from meshd.host.adapters.private_trio import entry_queue_of
 from protocols.types import SECOND, Instant
 from sim.drivers.clocks import SimClock
 from sim.drivers.programs.real_waits import RealWait, RealWaits

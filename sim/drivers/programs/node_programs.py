@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from meshd.host.adapters.trio_shields import remove_shields
+from meshd.host.adapters.private_trio import remove_shields
 
 if TYPE_CHECKING:
     from sim.drivers.programs.program_run import ProgramRun

@@ -19,7 +19,7 @@ import trio
 
 from meshd.base.program_styles import Style
 from meshd.client.machine import CallCancelled
-from meshd.host.adapters.trio_shields import remove_shields
+from meshd.host.adapters.private_trio import remove_shields
 from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.drivers.programs.interrupts import IS_IN_PROGRAM, ProgramInterrupt

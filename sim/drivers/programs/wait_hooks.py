@@ -19,11 +19,8 @@ from typing import Any
 
 import anyio
 import trio
-from anyio._backends._asyncio import AsyncIOBackend
-from anyio._core._eventloop import claim_worker_thread, threadlocals
-from trio import _threads as trio_threads
-from trio._core import _run as trio_run
 
+from meshd.host.adapters import private_anyio, private_trio
 from sim.drivers.programs.guest_loop import GuestLoop
 from sim.drivers.programs.process_state import ProcessState
 from sim.drivers.programs.program_run import CURRENT_RUN
@@ -49,20 +46,19 @@ def _own_thread(caller: FrameType) -> SimulatedRun | None:
 
 
 def _install(changes: Replacements) -> None:
-    io_manager = vars(trio_run)["TheIOManager"]
     hooks: tuple[tuple[Any, str, Callable[..., Any], Callable[[FrameType], object]], ...] = (
         (GuestLoop, "run_thread", _start_worker, _loop_thread),
-        (trio_threads, "current_default_thread_limiter", lambda run, _: run.limiter, _loop_thread),
-        (trio_threads, "_send_message_to_trio", _call_back, _any_thread),
-        (AsyncIOBackend, "run_sync_in_worker_thread", _in_anyio_worker, _loop_thread),
+        (*private_trio.THREAD_LIMITER, lambda run, _: run.limiter, _loop_thread),
+        (*private_trio.MESSAGE_SENDER, _call_back, _any_thread),
+        (*private_anyio.THREAD_RUNNER, _in_anyio_worker, _loop_thread),
         (threading.Thread, "start", _start_own_thread, _any_thread),
         (trio.lowlevel.TrioToken, "run_sync_soon", _call_from_own_thread, _own_thread),
         (asyncio.BaseEventLoop, "run_forever", _run_own_loop, _any_thread),
         (trio, "run", _run_own_loop, _any_thread),
         (subprocess.Popen, "__init__", _start_process, _any_thread),
         (os, "chdir", _change_directory, _any_thread),
-        (io_manager, "wait_readable", _await_descriptor, _loop_thread),
-        (io_manager, "wait_writable", _await_descriptor, _loop_thread),
+        (private_trio.IO_MANAGER, "wait_readable", _await_descriptor, _loop_thread),
+        (private_trio.IO_MANAGER, "wait_writable", _await_descriptor, _loop_thread),
         (socket.socket, "bind", _bind, _loop_thread),
         (socket.socket, "connect", _address_peer, _loop_thread),
         (socket.socket, "sendto", _address_peer, _loop_thread),
@@ -81,17 +77,11 @@ def _call_back(run: SimulatedRun, real: Any, token: Any, message: Any) -> Any:
     worker = current_worker()
     if worker is None:
         return real(token, message)
-    has_no_task = token or getattr(trio_threads.PARENT_TASK_DATA, "abandon_on_cancel", False)
+    has_no_task = token or private_trio.is_thread_abandonable()
     if has_no_task:  # trio would use a system task, which would survive a crash.
-        return worker.wait(partial(_perform, message))
-    object.__setattr__(message, "queue", worker)
+        return worker.wait(partial(private_trio.perform_message, message))
+    private_trio.redirect_reply(message, worker)
     return real(token, message)
-
-
-async def _perform(message: Any) -> Any:
-    if isinstance(message, trio_threads.Run):
-        return await message.unprotected_afn()
-    return message.unprotected_fn()
 
 
 async def _in_anyio_worker(
@@ -106,8 +96,7 @@ async def _in_anyio_worker(
     loop = asyncio.get_running_loop()
 
     def work(scope: anyio.CancelScope) -> Any:
-        with claim_worker_thread(AsyncIOBackend, loop):
-            threadlocals.current_cancel_scope = scope
+        with private_anyio.as_anyio_worker(loop, scope):
             return function(*arguments)
 
     async with limiter or anyio.to_thread.current_default_thread_limiter():
