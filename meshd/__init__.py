@@ -12,10 +12,10 @@ One daemon is one satellite, gateway or ground station. Each package imports onl
     queries    answers for people
     host       sockets, disks and processes
     daemon     a node on a host, with its API
-    apps       model serving, tunnels and the executor
+    apps       model serving, tunnels, published files and the executor
     client     the Python library
 
-`dashboard`, `demo`, `examples` and `cli` are built on the client.
+`dashboard`, `examples`, `demo`, `local` (the local mesh) and `cli` are built on the client.
 """
 
 import sys

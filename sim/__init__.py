@@ -9,8 +9,10 @@ happened, `report` writes it to a folder, and `results` loads that folder for an
 
 `sweep` repeats a scenario over parameters and seeds, and `fuzz` generates random scenarios.
 `benchmarks` compares meshd's algorithms with alternatives, and `research` studies constellations.
-`replay` re-executes a daemon's recording. `cli` is the `meshsim` command line, and the
-`experiments` folder holds the bundled scenarios.
+`emulator` runs unmodified programs over real IP under a moving constellation. `history` checks
+what clients were told against meshd's promises, and `replay` re-executes a daemon's recording.
+`cli` is the `meshsim` command line, and `pytest_plugin`, with `pytest_support`, offers simulated
+meshes to users' tests. `experiments` holds the bundled scenarios, and `examples` short programs.
 """
 
 from typing import TYPE_CHECKING

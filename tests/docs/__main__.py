@@ -1,17 +1,19 @@
-"""Write the manual's generated pages and the list of error codes, as `make docs` does first."""
+"""Write the manual's generated pages, error codes and line counts, as `make docs` does first."""
 
 from __future__ import annotations
 
 import sys
 
 from meshd.cli.event_kinds import CODES_FILE
+from tests.docs import rings
 from tests.docs.reference_errors import render_daemon_codes
 from tests.docs.reference_pages import PAGES, REFERENCE
 
 
 def main() -> None:
     pages = {REFERENCE / name: render for name, render in PAGES.items()}
-    for path, render in (pages | {CODES_FILE: render_daemon_codes}).items():
+    pages |= {CODES_FILE: render_daemon_codes, rings.OVERVIEW: rings.render}
+    for path, render in pages.items():
         text = render()
         if not path.exists() or path.read_text(encoding="utf-8") != text:
             path.write_text(text, encoding="utf-8")
