@@ -69,7 +69,7 @@ def disconnect(node: NodeName, home: Home = None, json: Json = False) -> None:
     Example: meshd disconnect bob
     """
     answer = Client(home).post("/v1/disconnect", node=node)
-    if answer.get("warning"):  # Releases up to 0.6.0 have neither this nor `was_wanted`.
+    if answer.get("warning"):
         print_warning(answer["warning"])
     if json:
         print_json(answer)

@@ -13,7 +13,7 @@ import typer
 from meshd.cli.output import Home, Json, print_result
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_status
-from protocols.errors import InputError, NotFound
+from protocols.errors import InputError
 
 if TYPE_CHECKING:
     from meshd.daemon.api.schema import DashboardAnswer
@@ -68,22 +68,17 @@ def dashboard(
     if close and client.remote:
         message = "--close is for a local daemon; stop the dashboard of a remote one with Ctrl-C"
         raise InputError("usage", message)
-    try:
-        if close:
-            client.post("/v1/dashboard/close")
-        elif client.remote:
-            from meshd.dashboard.proxy import may_manage, proxy_app  # imports trio (0.2 s)
-            from meshd.dashboard.server import serve_page
+    if close:
+        client.post("/v1/dashboard/close")
+    elif client.remote:
+        from meshd.dashboard.proxy import may_manage, proxy_app  # imports trio (0.2 s)
+        from meshd.dashboard.server import serve_page
 
-            client.get("/v1/scene")
-            print_status(f"serving the dashboard of {client.remote} until Ctrl-C")
-            serve_page(proxy_app(client), port, read_only or not may_manage(client), show)
-        else:
-            show(DashboardAnswer(**client.post("/v1/dashboard", port=port, read_only=read_only)))
-    except NotFound as error:
-        raise NotFound(
-            error.code, "this daemon has no dashboard: restart it with this release"
-        ) from None
+        client.get("/v1/scene")
+        print_status(f"serving the dashboard of {client.remote} until Ctrl-C")
+        serve_page(proxy_app(client), port, read_only or not may_manage(client), show)
+    else:
+        show(DashboardAnswer(**client.post("/v1/dashboard", port=port, read_only=read_only)))
 
 
 def show_page(page: DashboardAnswer, *, no_open: bool = False, json: bool = False) -> None:

@@ -156,7 +156,6 @@ def elements(
         "release": release,
         "dry_run": dry_run,
     }
-    # A daemon of an earlier release refuses fields that it does not know.
     request: dict[str, Any] = {name: value for name, value in options.items() if value}
     request |= {} if withdraw is None else {"withdraw": withdraw}
     _run(Client(home).patient(CHECKING_S), request, at, operator, publish=publish, json=json)

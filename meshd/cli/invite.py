@@ -22,7 +22,7 @@ from meshd.host.adapters.terminal import can_redraw, live_progress, print_status
 from meshd.host.config import is_loopback
 from protocols.bounds import ADDRESSES_MAX
 from protocols.client import Failure
-from protocols.errors import InputError, MeshError, NotFound
+from protocols.errors import InputError, MeshError
 from protocols.join import JOIN_STREAM, SECRET_BYTES, Certified, Join, invitation_id
 from protocols.types import SECOND
 
@@ -77,11 +77,7 @@ def invite(
     client = Client(home)
     token = _create_token(client, folder, address or [], lifetime_ns, valid)
     with closing(client.lines_of(f"/v1/invitations/{invitation_id(token.secret)}")) as stream:
-        try:
-            first = next(stream)  # The token works from now on.
-        except NotFound as error:
-            message = "this daemon is too old to relay invitations; start it with this release"
-            raise NotFound(error.code, message) from None
+        first = next(stream)  # The token works from now on.
         _print_token(token, json)
         request = _await_request(client, chain([first], stream), token, site)
         valid = validity(at, certificate_lifetime)  # It counts from the end of the wait.

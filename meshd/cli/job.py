@@ -316,12 +316,7 @@ def plan(
     job = JobOverrides(sink, shards, split, deadline, reuse).job(file, client)
     sizes = {cid: content.size for cid, content in job.blobs.blobs.items()}
     names = {"input_names": job.input_names} if "reuse" in job.spec else {}
-    try:
-        answer = client.post("/v1/jobs/plan", spec=job.spec, id=None, sizes=sizes, **names)
-    except MeshError as error:
-        if error.code != "bad-request" or names:  # Release 0.4.0 does not accept sizes.
-            raise
-        answer = client.post("/v1/jobs/plan", spec=job.spec, id=None)
+    answer = client.post("/v1/jobs/plan", spec=job.spec, id=None, sizes=sizes, **names)
     for warning in job.warnings:
         print_warning(warning)
     if json:

@@ -12,8 +12,7 @@ from meshd.cli.job_log_lines import whole_lines
 from meshd.cli.job_words import shard_name
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client, job_path
-from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
-from protocols.errors import MeshError
+from meshd.host.adapters.terminal import print_json, print_line, print_status
 
 
 def logs(
@@ -54,13 +53,7 @@ def _entries(
     client: Client, job: str, shard: int | None, *, follow: bool
 ) -> Iterator[dict[str, Any]]:
     path = job_path(job, f"/logs?follow={'yes' if follow else 'no'}")
-    try:
-        yield from client.lines(f"{path}&tails=yes" + ("" if shard is None else f"&shard={shard}"))
-    except MeshError as error:
-        if error.code != "bad-request":  # A daemon of release 0.6.0 knows neither parameter.
-            raise
-        print_warning("the daemon runs an earlier release, which cannot ask for a shard's stdout")
-        yield from (row for row in client.lines(path) if shard in (None, row["shard"]))
+    return client.lines(f"{path}&tails=yes" + ("" if shard is None else f"&shard={shard}"))
 
 
 def _text(row: dict[str, Any]) -> str:

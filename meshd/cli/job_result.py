@@ -5,7 +5,6 @@ The arrays from a model are concatenated and converted. All other outputs are co
 
 from __future__ import annotations
 
-import glob
 import sys
 from base64 import b64decode
 from collections import defaultdict
@@ -33,8 +32,7 @@ from meshd.cli.output import (
 from meshd.client.connection import Client, job_path
 from meshd.client.download import is_arrays, save_outputs
 from meshd.client.out_files import save_out_files, unreported_error
-from meshd.client.published import list_files
-from meshd.core.files import LISTING_HEAD, parse_listing
+from meshd.core.files import LISTING_HEAD
 from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import (
     print_json,
@@ -153,12 +151,7 @@ def _published(client: Client, job: str, rows: list[dict[str, Any]]) -> list[dic
     """
     if not rows or not _is_listing(client, rows[0]):
         return None
-    try:
-        answer = client.get(job_path(job, "/files"))
-    except MeshError as error:
-        if error.code != "unknown-path":
-            raise
-        return _listed(client, rows)
+    answer = client.get(job_path(job, "/files"))
     if not answer["job"]["shards"]:  # Its program has only printed something like a listing.
         return None
     if unread := sorted(map(int, answer["job"]["unread"])):
@@ -175,28 +168,6 @@ def _is_listing(client: Client, row: dict[str, Any]) -> bool:
         return b64decode(row["data"]).startswith(LISTING_HEAD)
     with closing(client.blob_chunks(row["cid"])) as chunks:
         return next(chunks, b"").startswith(LISTING_HEAD)
-
-
-def _listed(client: Client, rows: list[dict[str, Any]]) -> list[dict[str, Any]] | None:
-    """Return a job's files as far as a daemon of release 0.5.0 knows them, as `_published` does."""
-    files: list[dict[str, Any]] = []
-    for row in rows:
-        if (listing := parse_listing(client.output(row))) is None:
-            return None
-        files += (
-            {"name": f.name, "cid": f.cid, "bytes": f.size, "shard": row["shard"]} for f in listing
-        )
-    holders = defaultdict(list)
-    if files:
-        found = list_files(client, glob.escape(files[0]["name"].partition("/")[0]), ())
-        gone = {node["node"] for node in found["nodes"] if node["gone"]}
-        for file in found["files"]:
-            if file["node"] not in gone:
-                holders[file["name"]].append(file["node_name"])
-    for file in files:
-        names = holders[file["name"]]
-        file |= {"holder_names": names, "state": "present" if names else "unknown", "source": ""}
-    return files
 
 
 def _print_published(job: str, files: list[dict[str, Any]]) -> None:

@@ -68,12 +68,11 @@ def rm(
         raise InputError("usage", "--force needs the ids of jobs, and does not go with --ended")
     if ended and outputs:
         raise InputError("usage", "--outputs needs the ids of jobs, and does not go with --ended")
-    options = {"outputs": True} if outputs else {}  # Release 0.5.0 refuses the key.
     client = Client(home)
     removed: list[dict[str, Any]] = client.post("/v1/jobs/remove-ended") if ended else []
     try:
         for job in dict.fromkeys(jobs or ()):
-            removed.append(client.post(job_path(job, "/remove"), force=force, **options))
+            removed.append(client.post(job_path(job, "/remove"), force=force, outputs=outputs))
     finally:
         for answer in () if json else removed:
             print_line(_describe(answer))

@@ -14,7 +14,6 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.intake.documents import ParsedDocument
-from meshd.base.names import some_names
 from meshd.cli.completion import complete_node
 from meshd.cli.job import (
     Strict,
@@ -49,10 +48,8 @@ from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
-from protocols import abilities
 from protocols.bounds import DEADLINE_S_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
-from protocols.features import V4_DEADLINE_S_MAX, V4_WORK_S_MAX
 
 Completion = Callable[[BuiltJob], None] | None
 """A function that adds to a job what the keys of a job file cannot express."""
@@ -177,24 +174,10 @@ def run_job(
         _await(client, accepted["job"], live=live, json=json)
 
 
-def with_possible_time_limit(client: Client, keys: dict[str, Any]) -> dict[str, Any]:
-    """Return the keys of a job with a time limit that all nodes accept, and warn of that.
-
-    The options give one time for the job and for its shards. A long one is often meant for a wait
-    between passes, so it does not keep the job from nodes of earlier releases.
-    """
-    seconds = keys["deadline_s"]
-    if not V4_WORK_S_MAX < seconds <= DEADLINE_S_MAX:
-        return keys
-    rows = client.get("/v1/nodes") if seconds <= V4_DEADLINE_S_MAX else []
-    unable = (row for row in rows if not abilities.LONG_RUN_TIMES.is_among(row.get("features", ())))
-    old = [row["name"] for row in unable if row["state"] != "left"]
-    if old:
-        print_warning(f"a shard may run for only 24 hours until you upgrade {some_names(old)}")
-        return keys | {"limits": keys["limits"] | {"wall_s": V4_WORK_S_MAX}}
-    if seconds > WORK_S_MAX:
+def warn_of_time_limit(keys: dict[str, Any]) -> None:
+    """Warn if a job's deadline, which the options also give to its shards, is too long for them."""
+    if WORK_S_MAX < keys["deadline_s"] <= DEADLINE_S_MAX:
         print_warning(f"a shard may run for only {WORK_S_MAX // 86_400} days")
-    return keys
 
 
 def _submit_stdin(
@@ -221,7 +204,7 @@ def _submit(
     client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
 ) -> tuple[dict[str, Any], bool]:
     """Submit a job with these keys, and return the daemon's answer and whether output is live."""
-    keys = with_possible_time_limit(client, keys)
+    warn_of_time_limit(keys)
     title = Path((keys["command"] or [keys["image"]])[0]).name[:128]
     parsed = check_job(ParsedDocument(keys), Path(), "the job", title)
     if complete is None:
@@ -236,10 +219,7 @@ def _submit(
         built = built._replace(input_names=(STDIN_NAME,) * keys["shards"])
     # The result of a job that publishes is the listing of its files, not what the program prints.
     is_single = len(built.spec["shards"]) == 1 and "outputs_of" not in keys
-    prints_result = is_single and not keys.get("publish")
-    if prints_result and all(
-        "job.live_output" in n.get("features", ()) for n in client.get("/v1/nodes")
-    ):
+    if is_single and not keys.get("publish"):
         built.spec["live_output"] = True  # With --detach too, so that its --id names the same job.
     accepted = send_job(client, built, submission)
     if "input" not in keys:

@@ -1,7 +1,4 @@
-"""The phrases in which the `meshd job` commands describe shards, waits and traffic.
-
-A daemon of an earlier release omits the newer keys of its answers, so these are all optional.
-"""
+"""The phrases in which the `meshd job` commands describe shards, waits and traffic."""
 
 from __future__ import annotations
 
@@ -149,13 +146,7 @@ def followed_log(client: Client, job: str, *, live: bool) -> Iterator[dict[str, 
     Args:
         live: Whether to include standard output.
     """
-    path = job_path(job, "/logs?follow=yes" + "&stdout=yes" * live)
-    try:
-        yield from client.lines(f"{path}&waits=yes")
-    except MeshError as error:
-        if error.code != "bad-request":  # A daemon of release 0.4.0 does not know the parameter.
-            raise
-        yield from client.lines(path)
+    return client.lines(job_path(job, "/logs?follow=yes&waits=yes" + "&stdout=yes" * live))
 
 
 def describe_completion(job: dict[str, Any]) -> str:

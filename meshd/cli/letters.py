@@ -176,6 +176,6 @@ def ls(home: Home = None, json: Json = False) -> None:
         "REFUSED": lambda row: row.get("refused") or None,
     }
     print_records(rows, columns, "no letters wait for delivery", json=json)
-    if not json:  # Daemons of releases up to 0.4.0 report no obstacle.
+    if not json:
         for obstacle in dict.fromkeys(row["obstacle"] for row in rows if row.get("obstacle")):
             print_warning(obstacle)

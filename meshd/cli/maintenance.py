@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
 from meshd.base.watchdog import Watchdog
 from meshd.cli.detach import POLL_S, STALL_S, StartLog
@@ -12,7 +11,7 @@ from meshd.client.connection import Client
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.processes import is_running, processor_seconds
 from meshd.host.adapters.terminal import print_json, print_status, print_warning, working
-from protocols.errors import MeshError, NotFound
+from protocols.errors import MeshError
 
 
 def drain(home: Home = None, json: Json = False) -> None:
@@ -30,12 +29,12 @@ def drain(home: Home = None, json: Json = False) -> None:
         print_json(rest)
         return
     print_status(f"drained: {rest['shards']} shards and {rest['packets']} packets remain here")
-    if outputs := rest.get("outputs"):  # Releases up to 0.4.0 do not count outputs.
+    if outputs := rest.get("outputs"):
         print_warning(
             f"outputs of finished shards still held here: {outputs}; a later stage or a sink has "
             "yet to use them, and their shards run again if this node stops or goes out of reach"
         )
-    if replicas := rest.get("replicas"):  # Releases up to 0.2.0 do not count replicas.
+    if replicas := rest.get("replicas"):
         print_warning(
             f"model replicas still loaded here: {replicas}; each serves until another node has "
             "loaded it (see: meshd model ls)"
@@ -49,7 +48,7 @@ def undrain(home: Home = None, json: Json = False) -> None:
 
     Example: meshd undrain
     """
-    answer = _post(Client(home), "undrain")
+    answer = Client(home).post("/v1/undrain")
     text = "undrained: this node accepts work again"
     print_outcome(answer, text if answer["was_drained"] else "this node was not drained", json)
 
@@ -67,22 +66,13 @@ def restart(home: Home = None, json: Json = False) -> None:
     before = client.get("/v1/id")
     path = client.home / LOG
     log = StartLog(path) if not client.remote and path.exists() else None
-    for warning in _post(client, "restart")["warnings"]:
+    for warning in client.post("/v1/restart")["warnings"]:
         print_warning(warning)
     with working(f"restarting {before['name']}"):
         _await_restart(client, before["pid"], log)
     facts = client.get("/v1/id")
     text = f"{facts['name']} ({facts['id']}) has restarted, version {facts['version']}"
     print_outcome(facts, text, json)
-
-
-def _post(client: Client, command: str) -> Any:
-    """Send a request that daemons of releases up to 0.2.0 do not know."""
-    try:
-        return client.post(f"/v1/{command}")
-    except NotFound as error:
-        message = f"this daemon is too old to {command}; run meshd down, then meshd up --detach"
-        raise NotFound(error.code, message) from None
 
 
 def _await_restart(client: Client, pid: int, log: StartLog | None) -> None:

@@ -18,7 +18,6 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client, served_path
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
-from protocols.errors import InputError
 
 HANDOVERS_SHOWN = 10
 """Number of most recent handovers that `meshd model show` lists."""
@@ -41,11 +40,7 @@ def ls(home: Home = None, json: Json = False) -> None:
 
     Example: meshd model ls
     """
-    client = Client(home)
-    try:
-        models = client.get("/v1/served", {"ask": "true"})
-    except InputError:  # A daemon of release 0.4.0 or earlier refuses the parameter.
-        models = client.get("/v1/served")
+    models = Client(home).get("/v1/served", {"ask": "true"})
     if json:
         return print_json(models)
     print_table(
@@ -57,8 +52,8 @@ def ls(home: Home = None, json: Json = False) -> None:
         _warn_of_conflict(model)
         if model["status"] == "elsewhere" and not model.get("report"):
             print_warning(
-                f"{model['name']}: its controller gave no report, because it is out of reach or "
-                f"runs an earlier release; run this command at {model['keeper']}"
+                f"{model['name']}: its controller gave no report, because it is out of reach; "
+                f"run this command at {model['keeper']}"
             )
 
 

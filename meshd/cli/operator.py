@@ -45,10 +45,7 @@ BACKDATE_NS = 5 * MINUTE
 """Time by which a new certificate's validity is backdated, to allow for clock skew."""
 
 _LATER_NUMBER = re.compile(r"already has (?:statement|list) (\d+)")
-"""The words of "stale-record" and "stale-revocations" that give the number that the mesh has.
-
-A daemon of release 0.6.0 reports that number nowhere else.
-"""
+"""The words of "stale-record" and "stale-revocations" that give the number that the mesh has."""
 
 ID_BYTES_MAX = 1 << 16
 """Maximum number of bytes of standard input in which a node's id is looked for."""

@@ -371,7 +371,7 @@ def format_count(number: int, noun: str) -> str:
 
 def format_state(node: Mapping[str, Any]) -> str:
     """Format the state of a node from `/v1/nodes`, as in "alive", "drained" or "drained, dark"."""
-    if not node.get("drained"):  # Releases up to 0.2.0 do not report drains.
+    if not node.get("drained"):
         return str(node["state"])
     return "drained" if node["state"] == "alive" else f"drained, {node['state']}"
 

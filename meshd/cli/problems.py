@@ -35,7 +35,7 @@ def describe_group(group: dict[str, Any]) -> str:
 
 def describe_down_links(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield a description and advice for each standing link that is down in a `DaemonStatus`."""
-    for link in status.get("links_down", ()):  # Releases up to 0.6.0 do not report them.
+    for link in status.get("links_down", ()):
         cause = f"{link['message']} [{link['code']}]"
         advice = _CUT_ADVICE if link["cut"] else _DOWN_ADVICE
         yield f"the link to {link['name']} has been down since {link['since']}: {cause}", advice

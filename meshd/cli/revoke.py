@@ -26,8 +26,8 @@ from meshd.cli.output import (
 from meshd.cli.tokens import TOKEN_ID, book_entry, names_certificate
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
-from protocols import abilities
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.features import V6
 from protocols.types import Instant
 
 if TYPE_CHECKING:
@@ -206,7 +206,7 @@ def _publish_token_revocations(client: Client, records: Sequence[Any]) -> list[s
         raise MeshError("bad-record", f"{message}; upgrade it, or give the --home of another")
     rows = client.get("/v1/nodes")  # This comes first, as the client may revoke its own token.
     publish_records(client, records)
-    unable = (row for row in rows if not abilities.TOKEN_REVOCATION.is_among(row["features"]))
+    unable = (row for row in rows if V6 not in row["features"])
     return [row["name"] for row in unable if row["state"] != "left"]
 
 

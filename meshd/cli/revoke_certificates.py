@@ -17,9 +17,9 @@ from meshd.core.trust.revoked_certificates import KnownRevocations, RevokedSeria
 from meshd.host.adapters.address import in_base58
 from meshd.host.adapters.certificate_authority import CertificateAuthority, SignedRevocations
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
-from protocols import abilities
 from protocols.certificate import CertificateRevocation
-from protocols.errors import MeshError, NotFound
+from protocols.errors import MeshError
+from protocols.features import V7
 from protocols.types import Instant, NodeId
 
 ATTEMPTS_MAX = 3
@@ -33,8 +33,6 @@ class _MeshView:
     known: KnownRevocations
     certificates: list[dict[str, Any]]
     """The `NodeCertificate` of each of the operator's nodes, as JSON."""
-    takes_statements: bool
-    """False for release 0.6.0 or earlier, which loads only the revocation list."""
 
 
 def revoke_certificates(
@@ -87,16 +85,16 @@ def _revoke_in_mesh(
         signed = authority.revoke(which, now, view.known, shown)
         if services is None:  # Once a node is revoked, it can no longer be asked.
             services = _dependent_services(client, signed)
-        later = _publish(client, signed, view)
+        later = _publish(client, signed)
         view = _ask(client, authority.id)
         in_force = {entry.serial for entry in view.known.entries}
         if not later and all(each.serial in in_force for each in signed.matching):
             _warn_of_cut_off(client, nodes)
-            _warn_of_earlier_releases(signed, view, nodes)
+            _warn_of_earlier_releases(signed, nodes)
             return signed, services
         view = replace(view, known=view.known._replace(sequence=max(later, view.known.sequence)))
     message = "the revocation is NOT CONFIRMED, because the daemon has a later revocation list"
-    raise MeshError("stale-revocations", f"{message}; repeat it at a daemon of 0.7.0 or later")
+    raise MeshError("stale-revocations", f"{message}; run the command again")
 
 
 def _dependent_services(client: Client, signed: SignedRevocations) -> list[str]:
@@ -106,8 +104,9 @@ def _dependent_services(client: Client, signed: SignedRevocations) -> list[str]:
         try:
             found = client.get(f"/v1/certificates/{node}/services")
         except MeshError as error:
-            why = "it runs an earlier release" if isinstance(error, NotFound) else error.message
-            print_warning(f"this daemon cannot name the services that the revocation ends: {why}")
+            print_warning(
+                f"this daemon cannot name the services that the revocation ends: {error.message}"
+            )
             continue
         services += found["services"]
         for warning in found["warnings"]:
@@ -128,23 +127,22 @@ def _describe_end(service: str) -> str:
 
 
 def _ask(client: Client, operator: NodeId) -> _MeshView:
-    try:
-        listing = client.get("/v1/certificates")
-    except NotFound:  # Release 0.4.0 lacks that route.
-        listing = client.get("/v1/status")["trust"]
-    certificates = [row for row in listing.get("certificates", ()) if row["operator"] == operator]
-    if found := listing.get("revocations", {}).get(operator):
+    listing = client.get("/v1/certificates")
+    if "revocations" not in listing:
+        message = "this daemon is too old to revoke a certificate for good, so nothing was revoked"
+        raise MeshError("node-too-old", f"{message}; upgrade it, or give the --home of another")
+    certificates = [row for row in listing["certificates"] if row["operator"] == operator]
+    if found := listing["revocations"].get(operator):
         entries = frozenset(map(RevokedSerial, found["serials"], found["holders"]))
-        return _MeshView(KnownRevocations(entries, found["sequence"]), certificates, True)
+        return _MeshView(KnownRevocations(entries, found["sequence"]), certificates)
     entries = frozenset(map(RevokedSerial, listing["revoked"].get(operator, ())))
-    return _MeshView(KnownRevocations(entries), certificates, "revocations" in listing)
+    return _MeshView(KnownRevocations(entries), certificates)
 
 
-def _publish(client: Client, signed: SignedRevocations, view: _MeshView) -> int:
+def _publish(client: Client, signed: SignedRevocations) -> int:
     """Load the records at the daemon. Return the number of a list that has beaten ours, or 0."""
-    statements = signed.statements if view.takes_statements else ()
     try:
-        publish_records(client, [*statements, signed.listed])
+        publish_records(client, [*signed.statements, signed.listed])
     except MeshError as error:
         if later := later_sequence(error):
             return later
@@ -168,34 +166,18 @@ def _warn_of_cut_off(client: Client, nodes_before: list[dict[str, Any]]) -> None
         )
 
 
-def _warn_of_earlier_releases(
-    signed: SignedRevocations, view: _MeshView, nodes: list[dict[str, Any]]
-) -> None:
-    """Warn where the revocation list, which is all that release 0.6.0 reads, falls short."""
+def _warn_of_earlier_releases(signed: SignedRevocations, nodes: list[dict[str, Any]]) -> None:
+    """Warn of the relays that read only the revocation list, and so may admit a revoked node."""
     revoked = {each.node for each in signed.matching}
-    serials = {each.serial for each in signed.matching}
-    others = (row for row in view.certificates if row["node"] not in revoked)
-    if twins := [row["name"] for row in others if row["serial"] in serials]:
-        print_warning(
-            f"the same serial number was also issued to {some_names(twins)}, which nodes of "
-            "release 0.6.0 or earlier refuse too; replace that certificate with "
-            "`meshd operator sign`"
-        )
     remaining = (row for row in nodes if row["node"] not in revoked and row["state"] != "left")
-    is_final = abilities.FINAL_REVOCATION.is_among
-    outdated = [row["name"] for row in remaining if not is_final(row["features"])]
+    outdated = [row["name"] for row in remaining if V7 not in row["features"]]
     if outdated and signed.unlisted:
         print_warning(
             f"the revocation list is full and omits {len(signed.unlisted):,} of the revoked "
             "certificates, which nodes of release 0.6.0 or earlier therefore ACCEPT until they "
             f"expire; upgrade {some_names(outdated)}"
         )
-    if not view.takes_statements:
-        print_warning(
-            "this daemon runs release 0.6.0 or earlier, so an older copy of the operator's folder "
-            "can undo the revocation; to make it final, run this again at an upgraded daemon"
-        )
-    elif outdated:
+    if outdated:
         print_warning(
             "nodes of release 0.6.0 or earlier enforce only the latest revocation list, which an "
             f"older copy of the operator's folder can replace; upgrade {some_names(outdated)}"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,7 @@ from meshd.client.connection import Client
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.orbits.sky.changes import NewElements
-from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, elements_of, orbits_of
+from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, elements_of
 from meshd.orbits.sky.places import point_of
 from meshd.orbits.sky.rules import SKY_RULES, UPDATE_RULES_MIN
 from meshd.orbits.sky.signing_check import Intent, check_manifest, unwanted
@@ -48,13 +47,9 @@ def publish_as(folder: Path, client: Client, request: dict[str, Any]) -> dict[st
             return _publish_prepared(folder, client, authority, request)
         except MeshError as error:
             is_plain = "documents" in request and request.keys() <= {"documents", "at"}
-            if not is_plain:
+            if not is_plain or error.code != "sky-behind":
                 raise
-            if error.code == "sky-behind":
-                return _publish_prepared(folder, client, authority, request | {"singly": True})
-            if error.code == "bad-request" and "`operator`" in error.message and "at" in request:
-                return _publish_unchecked(client, authority, request)
-            raise
+            return _publish_prepared(folder, client, authority, request | {"singly": True})
 
 
 def _publish_prepared(
@@ -90,26 +85,6 @@ def _publish_prepared(
             _verify(request, at, lambda intent: intent.check(changes))
             publish_statements(client, authority, orbits, _now(client), ORBIT_TTL_NS)
     return answer
-
-
-def _publish_unchecked(
-    client: Client, authority: CertificateAuthority, request: dict[str, Any]
-) -> dict[str, Any]:
-    """Publish every element set of some files through a daemon of 0.4.0, which prepares nothing."""
-    loaded = sky_from_update(request["documents"], UPDATE_RULES_MIN).newest()
-    if loaded.sky.segments:
-        raise MeshError(
-            "older-nodes", "ephemerides need a daemon of release 0.5.0: upgrade this one"
-        )
-    orbits = orbits_of(loaded.sky.elements, parse_time(request["at"]))
-    publish_statements(client, authority, orbits, _now(client), ORBIT_TTL_NS)
-    return {
-        "at": request["at"],
-        "taken": len(orbits),
-        "refused": [asdict(each) for each in loaded.refused],
-        "refused_count": len(loaded.refused),
-        "warnings": ["this daemon is too old to report sets that are unknown or outdated"],
-    }
 
 
 def _now(client: Client) -> Instant:

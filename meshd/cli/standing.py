@@ -19,7 +19,7 @@ from meshd.cli.job_options import (
     program_keys,
     with_option_groups,
 )
-from meshd.cli.job_run import with_possible_time_limit
+from meshd.cli.job_run import warn_of_time_limit
 from meshd.cli.output import (
     Columns,
     Home,
@@ -148,7 +148,8 @@ def run(
     client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     options = {"remove_files": remove_files, "replace": replace}
     with naming_options(keys, STANDING_OPTION_OF_KEY):
-        job = build_standing(with_possible_time_limit(client, keys), name, print_warning)
+        warn_of_time_limit(keys)
+        job = build_standing(keys, name, print_warning)
         answer = start_standing(client, name, job, pattern, nodes, existing, **options)
     _print_start(answer, json)
 

@@ -89,7 +89,7 @@ def screen(now: dict[str, Any], before: dict[str, Any], height: int) -> list[str
     members = ", ".join(
         f"{count} {state}" for state, count in status["membership"].items() if count
     )
-    if drained := status.get("drained_nodes"):  # Releases up to 0.2.0 do not report drains.
+    if drained := status.get("drained_nodes"):
         members += f" ({len(drained)} drained)"
     name = status["name"] + (" (drained)" if status.get("drained") else "")
     lines = [f"{name}  {status['mission_time'][:19]}Z  nodes: {members}"]

@@ -102,13 +102,7 @@ def forward(
 def _change_saved(client: Client, forwards: list[str] | None, remove: bool, json: bool) -> None:
     """Add or remove the given saved forwards, if any, and print all that the daemon now has."""
     path = "/v1/tunnels/saved"
-    try:
-        rows = client.post(path, forwards=forwards, remove=remove) if forwards else client.get(path)
-    except MeshError as error:
-        if error.code != "unknown-path":
-            raise
-        message = "this daemon cannot save forwards: restart it with this release"
-        raise MeshError(error.code, message) from None
+    rows = client.post(path, forwards=forwards, remove=remove) if forwards else client.get(path)
     for row in rows:
         _warn_if_public(row["address"])
     columns: Columns = {

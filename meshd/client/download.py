@@ -77,7 +77,7 @@ def is_arrays(client: Client, row: dict[str, Any]) -> bool:
     """Return whether a shard's output is the arrays of an ONNX model."""
     if row.get("kind") is not None:
         return bool(row["kind"] == "onnx")
-    with closing(client.blob_chunks(row["cid"])) as chunks:  # release 0.1.0 reports no kind
+    with closing(client.blob_chunks(row["cid"])) as chunks:
         head = next(chunks, b"")
     return head.startswith(b"PK\x03\x04") and b"\x93NUMPY" in head
 
@@ -163,7 +163,7 @@ class BlobDownload:
                 self._resumed = max(self._resumed, resumed + row["resumed"])
                 if row["event"] != "progress":
                     break
-                if row.get("obstacle", "") != obstacle:  # Releases up to 0.8.0 report none.
+                if row.get("obstacle", "") != obstacle:
                     obstacle = row["obstacle"]
                     if obstacle:
                         self._warn(f"{obstacle}; the fetch waits for it")

@@ -109,9 +109,8 @@ class ExecutorMonitor:
         if demand != self._reported:
             try:
                 session.client.post(f"/v1/executors/{session.id}/demand", **demand)
-            except MeshError as error:
-                if error.code != "unknown-path":  # Release 0.3.0 keeps its workers in any case.
-                    return
+            except MeshError:
+                return
             self._reported = demand
 
 

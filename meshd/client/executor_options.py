@@ -21,7 +21,7 @@ from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.schema import Placement, Region, refuse_bytes
 from protocols.bounds import WORK_S_MAX
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 from protocols.jobspec import Limits
 from protocols.reservations import PYTHON_MEMORY_MB
 
@@ -35,7 +35,7 @@ MEMORY_MB = PYTHON_MEMORY_MB
 """Default memory limit of a worker, in mebibytes. It reserves nothing."""
 
 WALL_S = 86_400.0
-"""Default time limit of a worker, which is the longest that release 0.4.0 accepts."""
+"""Default time limit of a worker, which is one day."""
 
 DEADLINE_S = 604_800.0
 """The deadline of a worker's job in mission time, unless its time limit is longer."""
@@ -133,13 +133,7 @@ def open_executor(
     session = ExecutorSession(client, retries, setup, inheritance, calls_max)
     executor = MeshExecutor(session, workers)
     wait_s = wait_s and min(wait_s, sys.float_info.max)  # JSON has no infinity
-    try:
-        executor.start({"spec": job.spec, "workers": workers, "wait_s": wait_s})
-    except MeshError as error:
-        if error.code != "unknown-path":
-            raise
-        message = "the daemon runs a release without executors; upgrade it and start it again"
-        raise MeshError("node-too-old", message) from None
+    executor.start({"spec": job.spec, "workers": workers, "wait_s": wait_s})
     return executor
 
 

@@ -82,7 +82,7 @@ class LetterCalls:
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
         query["wait_s"] = str(FIRST_POLL_S if wait else 0.0)
         answer = self._client.post_bytes("/v1/letters", query, _encoded(body))
-        if warning := answer.get("warning"):  # releases up to 0.8.0 do not send this field
+        if warning := answer.get("warning"):
             warn(warning)
         refusal = ""
         if wait:
@@ -154,11 +154,8 @@ class LetterCalls:
         closed.
         """
         path = f"/v1/mail/next?{urlencode({'port': port, 'wait_s': wait_s})}"
-        try:
-            with closing(self._client.lines_of(path)) as rows:
-                yield from map(_letter, rows)
-        except NotFound:  # release 0.1.0 has no /v1/mail/next
-            yield from self.read(port, wait_s)
+        with closing(self._client.lines_of(path)) as rows:
+            yield from map(_letter, rows)
 
     def read(self, port: str = INBOX, wait_s: float = 0.0, count: int = 1) -> list[Letter]:
         """Peek at the oldest letters in a mailbox queue, without acknowledging them.

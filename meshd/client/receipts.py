@@ -40,7 +40,7 @@ def await_receipt(
     obstacle = None
     poll_s = FIRST_POLL_S
     while answer["state"] == "sending":
-        code = answer.get("refused")  # release 0.1.0 does not send this field
+        code = answer.get("refused")
         if code and refusal != (why := f"{_REFUSALS.get(code, 'refused')} [{for_terminal(code)}]"):
             warn(f"{node} refuses the letter to port {port!r}; it will be retried: {why}")
             refusal = why

@@ -67,9 +67,7 @@ def start_standing(
     """Upload a program's files, start a standing job, and return its `StandingSummary` record."""
     upload(client, job.blobs)
     body = {"name": name, "pattern": pattern, "nodes": list(nodes), "existing": existing}
-    # A daemon of release 0.4.0 refuses these keys, so they are sent only when they are used.
-    options = {"remove_files": remove_files, "replace": replace}
-    body |= {key: True for key, is_used in options.items() if is_used}
+    body |= {"remove_files": remove_files, "replace": replace}
     return dict(client.post("/v1/standing", spec=job.spec, **body))
 
 

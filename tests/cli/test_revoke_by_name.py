@@ -15,6 +15,8 @@ from tests.cli.conftest import meshd
 
 pytestmark = pytest.mark.long
 
+NO_CERTIFICATES = {"revoked": {}, "certificates": [], "revocations": {}}
+
 
 @pytest.fixture
 def acme(tmp_path: Path) -> Path:
@@ -50,7 +52,7 @@ def test_a_name_revokes_a_node_only_if_nothing_else_has_it(acme: Path, monkeypat
     names = ("bob", "twin", "twin", "alice")
     nodes = {sign(acme, str(number)): name for number, name in enumerate(names)} | {"x": "foreign"}
     rows = [{"node": node, "name": name, "reachable": True} for node, name in nodes.items()]
-    answers = {"/v1/nodes": rows, "/v1/certificates": {"revoked": {}}}
+    answers = {"/v1/nodes": rows, "/v1/certificates": NO_CERTIFICATES}
     answers |= {f"/v1/certificates/{n}/services": {"services": [], "warnings": []} for n in nodes}
     monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
     record_tokens(acme, [IssuedToken("a" * 16, "alice")])
@@ -64,9 +66,10 @@ def test_a_name_revokes_a_node_only_if_nothing_else_has_it(acme: Path, monkeypat
 def test_a_revocation_names_the_services_that_it_ends(acme: Path, monkeypatch, capsys) -> None:
     node = sign(acme, "a")
     authority = CertificateAuthority.open(acme)
+    revoked = {authority.id: [authority.book.certificates[0].serial]}
     answers = {
         "/v1/nodes": [],
-        "/v1/certificates": {"revoked": {authority.id: [authority.book.certificates[0].serial]}},
+        "/v1/certificates": NO_CERTIFICATES | {"revoked": revoked},
         f"/v1/certificates/{node}/services": {"services": ["bank@0a", "plain"], "warnings": []},
     }
     monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
@@ -75,3 +78,10 @@ def test_a_revocation_names_the_services_that_it_ends(acme: Path, monkeypatch, c
     printed = capsys.readouterr().err
     assert "state bank@0a -o saved`, and then `meshd service run bank --state saved`" in printed
     assert "state plain -o saved` on the revoked node" in printed
+
+
+def test_a_daemon_that_cannot_make_a_revocation_final_is_refused(acme: Path, monkeypatch) -> None:
+    answers = {"/v1/nodes": [], "/v1/certificates": {"revoked": {}, "certificates": []}}
+    monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
+    assert refusal(acme, sign(acme, "a")) == "node-too-old"
+    assert not CertificateAuthority.open(acme).book.certificates[0].revoked

@@ -64,12 +64,13 @@ def test_a_file_that_changes_is_neither_stored_nor_published(
     assert 70_009 not in [row["bytes"] for row in client.get("/v1/blobs")]
 
 
-def test_a_daemon_that_knows_no_unhashed_blobs_is_sent_none(
+def test_a_daemon_that_lacks_a_field_is_to_be_upgraded(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     post = client.post
     monkeypatch.setattr(client, "post", lambda path, **body: post(path, **body, unknown=1))
-    assert upload_unhashed(client, Content.of(bytes(70_019))) is None
+    with pytest.raises(MeshError, match=r"unknown field .* earlier release .* upgrade it"):
+        upload_unhashed(client, Content.of(bytes(70_019)))
 
 
 def test_unhashed_blobs_that_cannot_fit_are_refused_before_they_are_sent(client: Client) -> None:
