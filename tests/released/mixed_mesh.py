@@ -45,7 +45,7 @@ RELEASES = {
 }
 
 *_, LATEST = RELEASES
-"""The neighbouring release. CI runs meshes with it, and `make long` with the others too."""
+"""The neighbouring release. It is the oldest whose daemons share work with those of this commit."""
 
 NO_TELEMETRY = "import os\nos.environ.setdefault('ORT_DISABLE_TELEMETRY', '1')\n"
 """A `sitecustomize.py` for the workers of these releases, which do not inherit that variable."""

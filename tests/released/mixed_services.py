@@ -13,9 +13,6 @@ COUNTER = ("sh", "-c", "read n; echo $((n + $#))", "counter")
 TENFOLD = ("sh", "-c", "read n; echo $((n + 10 * $#))", "tenfold")
 """The update of `COUNTER`."""
 
-ECHO = ("sh", "-c", 'cat; for each; do echo "$each" >>"$MESHD_ANSWERS"; done', "echo")
-"""A program that answers each request with its text."""
-
 
 def move(mesh: MixedMesh, names: str, *, released: bool) -> None:
     """Start or restart some nodes with a release, one after another, each linked to all others."""
@@ -31,8 +28,8 @@ def working(mesh: MixedMesh, at: str) -> int:
     return sum(bool(node["reachable"] and node["slots"]) for node in mesh[at].nodes())
 
 
-def start(mesh: MixedMesh, service: str, guardians: int = 3, command=COUNTER, **keys) -> None:
-    mesh["a"].start_service(service, Job(command=command, **keys), every_s=600, guardians=guardians)
+def start(mesh: MixedMesh, service: str, guardians: int = 3, at: str = "a", **keys) -> None:
+    mesh[at].start_service(service, Job(command=COUNTER, **keys), every_s=600, guardians=guardians)
 
 
 def ask(mesh: MixedMesh, service: str, id: str | None = None, at: str = "a") -> str:

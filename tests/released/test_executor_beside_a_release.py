@@ -1,4 +1,4 @@
-"""A program's executor works whether the program or its daemon is of an earlier release."""
+"""Executors work in programs of every release, and with a daemon of the latest release."""
 
 from __future__ import annotations
 
@@ -10,10 +10,13 @@ from pathlib import Path
 
 import pytest
 
+from protocols.errors import MeshError
 from tests.patience import HUNG_S
-from tests.released.mixed_mesh import ROOT, MixedMesh, since
+from tests.released.mixed_mesh import LATEST, RELEASES, ROOT, MixedMesh
 
 pytestmark = pytest.mark.long
+
+WITH_EXECUTORS = [each for each in RELEASES if each not in ("0.1.0", "0.2.0")]
 
 SCRIPT = """
 import time
@@ -28,8 +31,9 @@ with Mesh().executor(1) as pool:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("version", since("0.3.0"))
-@pytest.mark.parametrize("is_daemon_released", [False, True])
+@pytest.mark.parametrize(
+    ("version", "is_daemon_released"), [*((each, False) for each in WITH_EXECUTORS), (LATEST, True)]
+)
 def test_a_program_uses_the_daemon_of_the_other_release(
     tmp_path: Path, version: str, is_daemon_released: bool
 ) -> None:
@@ -57,13 +61,23 @@ with Mesh().executor(1) as pool:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("version", since("0.4.0"))
-def test_settings_and_files_need_nothing_from_a_daemon(tmp_path: Path, version: str) -> None:
+def test_settings_and_files_need_nothing_from_a_daemon(tmp_path: Path) -> None:
     folder = tmp_path / "script"
     folder.mkdir()
-    with closing(MixedMesh(tmp_path, version)) as mesh:
+    with closing(MixedMesh(tmp_path, LATEST)) as mesh:
         mesh.start("a", "--allow-command", released=True)
         variables = os.environ | {"MESHD_HOME": str(tmp_path / "a"), "PYTHONPATH": str(ROOT)}
         command = [sys.executable, "-c", SAVING]
         subprocess.run(command, cwd=folder, env=variables, timeout=HUNG_S, check=True)
     assert (folder / "third").read_text() == "0.33"
+
+
+@pytest.mark.extended
+def test_the_default_of_2_048_mb_in_a_client_of_0_4_0_reserves_nothing(tmp_path: Path) -> None:
+    with closing(MixedMesh(tmp_path, "0.4.0")) as mesh:
+        mesh.start("a", "--allow-command", "--memory=1024", released=False)
+        variables = os.environ | {"MESHD_HOME": str(tmp_path / "a")}
+        command = [sys.executable, "-c", SCRIPT]
+        subprocess.run(command, cwd=mesh.tree, env=variables, timeout=HUNG_S, check=True)
+        with pytest.raises(MeshError, match="needs 1 slot and 2,048 MB"):
+            mesh["a"].executor(memory_mb=2_048)

@@ -1,4 +1,4 @@
-"""Daemons of a release and of this commit live in one mesh, and take over each other's homes."""
+"""Daemons of the latest release and of this commit share a mesh and each other's homes."""
 
 from __future__ import annotations
 
@@ -15,14 +15,12 @@ import pytest
 
 from meshd.client import Job, Limits, Placement
 from meshd.examples import DIGITS
-from meshd.host.adapters.clock import MissionClock
 from meshd.orbits.sky import format_time
-from protocols.errors import MeshError
-from sim.scenario.files import EXPERIMENTS
 from tests.apps.serving.tiny_decoders import WORDS, reference_logits, write_decoder, write_tokenizer
 from tests.cli.conftest import meshd
 from tests.patience import until
-from tests.released.mixed_mesh import MixedMesh, since
+from tests.released.mixed_mesh import LATEST, MixedMesh
+from tests.released.mixed_services import ask, move, start
 
 pytestmark = pytest.mark.long
 
@@ -30,14 +28,9 @@ NODES = int(os.environ.get("UPGRADED_NODES", "4"))
 TROUBLE = ("Traceback", "bad-", "unknown-message", "sky-mismatch", "row-set-aside")
 
 
-only_0_1_0 = pytest.mark.parametrize("mesh", ["0.1.0"], indirect=True)
-only_0_2_0 = pytest.mark.parametrize("mesh", ["0.2.0"], indirect=True)
-since_0_4_0 = pytest.mark.parametrize("mesh", since("0.4.0"), indirect=True)
-
-
-@pytest.fixture(params=since("0.1.0"))
-def mesh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MixedMesh]:
-    with closing(MixedMesh(tmp_path, request.param)) as mixed:
+@pytest.fixture
+def mesh(tmp_path: Path) -> Iterator[MixedMesh]:
+    with closing(MixedMesh(tmp_path, LATEST)) as mixed:
         yield mixed
         assert [
             line for line in mixed.logs().splitlines() if any(word in line for word in TROUBLE)
@@ -71,6 +64,11 @@ def has_result(mesh: MixedMesh, sink: str, job: str) -> bool:
     return meshd("job", "result", job, home=mesh.folder / sink).out == f"{job}-0{job}-1{job}-2"
 
 
+def is_resident_running(mesh: MixedMesh, home: str, name: str) -> bool:
+    (node,) = mesh[home].resident(name)["nodes"]
+    return node["state"] in ("proving", "running")
+
+
 def test_a_mesh_is_upgraded_node_by_node_and_back_while_it_works(mesh: MixedMesh) -> None:
     names, jobs = ring(mesh, [True] * NODES), {}
     for released in (False, True):
@@ -89,6 +87,23 @@ def test_a_mesh_is_upgraded_node_by_node_and_back_while_it_works(mesh: MixedMesh
         (letter.body.decode(), name) for name in names for letter in mesh[name].read(count=9)
     ]
     assert sorted(letters) == list(jobs.items())
+
+
+def test_each_release_runs_the_jobs_services_and_residents_of_the_other(mesh: MixedMesh) -> None:
+    move(mesh, "a", released=True)
+    move(mesh, "bc", released=False)
+    for home, other in ("ab", "ba"):
+        name, there = f"from-{home}", Placement(nodes=(other,))
+        job = Job(command=("printenv", "MESHD_WORKER_NODE"), placement=there)
+        assert mesh[home].run(job) == [f"{other}\n".encode()]
+
+        start(mesh, name, at=home)
+        assert [ask(mesh, name, id, at) for id, at in ("1a", "2b", "1c")] == ["1", "2", "1"]
+
+        mark = mesh.folder / name
+        mesh[home].start_resident(name, ["sh", "-c", f"touch {mark}; exec sleep 600"], on=[other])
+        until(mark.exists, 60)
+        until(partial(is_resident_running, mesh, home, name), 60)
 
 
 @pytest.mark.extended
@@ -120,12 +135,9 @@ def test_both_releases_lead_run_and_guard_tiny_shards(mesh: MixedMesh) -> None:
         assert mesh[leader].job(leader)["holders"] == 3
     new_key = Job(command=("printenv", "A"), env={"A": "b"}, shards=9)
     assert mesh["n1"].run(new_key, "env") == [b"b\n"] * 9
-    if mesh.version == "0.1.0":  # which does not know the key `env`
-        assert "n0" not in {row["holder_name"] for row in mesh["n1"].job("env")["shard_list"]}
 
 
 @pytest.mark.extended
-@since_0_4_0
 @pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
 def test_jobs_finish_or_are_cancelled_on_the_other_release(mesh: MixedMesh, released: bool) -> None:
     """The holder has one slot, so a job runs there only once the cancelled one has left it."""
@@ -160,7 +172,6 @@ def test_jobs_finish_or_are_cancelled_on_the_other_release(mesh: MixedMesh, rele
     assert mesh["third"].result("short") == outputs
 
 
-@since_0_4_0
 @pytest.mark.extended
 @pytest.mark.parametrize("released", ["station", "satellite"])
 def test_a_job_crosses_a_gap_that_only_one_release_would_shorten(
@@ -181,11 +192,9 @@ def test_a_job_crosses_a_gap_that_only_one_release_would_shorten(
     assert (mesh["station"].result("j"), runs.read_text()) == ([b"done\n"], "begun\n")
 
 
-@since_0_4_0
 @pytest.mark.extended
 @pytest.mark.parametrize("releases", [[False, True, True], [False, False, True]], ids=str)
 def test_a_job_completes_under_a_fast_clock(mesh: MixedMesh, releases: list[bool]) -> None:
-    """Guardians of 0.4.0 do not stretch Raft's timeouts, so they may depose a newer leader."""
     epoch = f"2026-01-01T00:00:00Z@{format_time(time.time_ns())}"
     first, *_ = ring(mesh, releases, "--speed=10", f"--epoch={epoch}")
     job = Job(command=("sh", "-c", "sleep 3; echo {shard}"), shards=3, limits=Limits(wall_s=600))
@@ -194,151 +203,6 @@ def test_a_job_completes_under_a_fast_clock(mesh: MixedMesh, releases: list[bool
 
 
 @pytest.mark.extended
-@only_0_2_0
-def test_files_in_out_arrive_or_are_reported_as_lost(mesh: MixedMesh) -> None:
-    old, new, other = ring(mesh, [True, False, False])
-    shards = [{"command": ["sh", "-c", "echo file > out/a; echo result"]}]
-    for job, leader, holder, sink in (
-        ("whole", new, other, new),
-        ("holder", new, old, new),
-        ("leader", old, other, new),
-        ("sink", new, other, old),
-    ):
-        spec = {"name": job, "kind": "command", "shards": shards, "sink": sink}
-        mesh.client(leader).post("/v1/jobs", spec=spec | {"placement": {"nodes": [holder]}}, id=job)
-        assert mesh[leader].wait(job)["status"] == "completed"
-        assert mesh[sink].result(job) == [b"result\n"]
-        folder = mesh.folder / f"files-{job}"
-        run = meshd("job", "result", job, "--outputs", str(folder), home=mesh.folder / sink)
-        if job == "whole":
-            assert run.code == 0 and (folder / "shard-0000" / "a").read_text() == "file\n"
-        else:
-            assert run.code and "shard 0 were discarded" in run.err
-
-
-def catalogue(folder: Path, count: int) -> str:
-    """In an order that rules 2 do not keep."""
-    lines = (EXPERIMENTS / "oneweb-2025-09-23.tle").read_text().splitlines(keepends=True)
-    sets = ["".join(lines[at : at + 3]) for at in range(0, 3 * count, 3)]
-    (folder / "sky.tle").write_text("".join(reversed(sets)))
-    return str(folder / "sky.tle")
-
-
-@pytest.mark.extended
-@only_0_1_0
-@pytest.mark.parametrize("policy", ["fitted", "nearest"])
-def test_rules_1_predict_the_released_plan_byte_for_byte(mesh: MixedMesh, policy: str) -> None:
-    old, new = mesh.folder / "old.plan", mesh.folder / "new.plan"
-    words = "topology", catalogue(mesh.folder, 651), "--stations", "Oslo", "--policy", policy
-    mesh.released(*words, "--save", str(old))
-    assert meshd(*words, "--link", "rules=1", "--save", str(new)).code == 0
-    assert old.read_bytes() == new.read_bytes()
-    assert "changes" in meshd(*words, "--against", str(old), "--json").json
-
-
-@pytest.mark.extended
-@only_0_1_0
-def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMesh) -> None:
-    epoch = f"2025-09-23T07:00:00Z@{format_time(MissionClock().now())}"
-    sky = "--catalog", catalogue(mesh.folder, 60), "--epoch", epoch, "--speed", "60"
-
-    def plans() -> set[tuple[str, str]]:
-        return {(p["sky"], p["policy"]) for p in (mesh[n].status()["plan"] for n in mesh.facts)}
-
-    def rules() -> set[str]:
-        return {mesh[name].status()["plan"]["rules"] for name in mesh.facts}
-
-    first, second = (*sky, "--satellite", "ONEWEB-0012"), (*sky, "--satellite", "ONEWEB-0010")
-    mesh.start("a", *first, released=True)
-    released = plans()
-    mesh.start("b", *second, released=False)
-    assert len(plans()) == 2
-    mesh.client("b").post("/v1/connect", address=mesh.address("a"))
-    until(lambda: plans() == released, 60)
-    mesh.start("a", *first, released=False)
-    until(lambda: len(rules()) == 1 and rules().pop().startswith("rules 1, and 2 from"), 60)
-    assert plans() == released
-    until(lambda: rules() == {"rules 5"} and len(plans()) == 1 and plans() != released, 60)
-    assert meshd("ping", "b", home=mesh.folder / "a").code == 0
-    mesh.start("b", *second, released=True)
-    until(lambda: plans() == released, 60)
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("mesh", ["0.4.0", "0.6.0"], indirect=True)
-def test_a_catalogue_keeps_its_rules_until_all_have_the_latest(mesh: MixedMesh) -> None:
-    epoch = f"2025-09-23T07:00:00Z@{format_time(MissionClock().now())}"
-    sky = "--catalog", catalogue(mesh.folder, 60), "--epoch", epoch, "--speed", "60"
-
-    def plans() -> set[tuple[str, str]]:
-        return {(p["sky"], p["policy"]) for p in (mesh[n].status()["plan"] for n in mesh.facts)}
-
-    def rules() -> set[str]:
-        return {mesh[name].status()["plan"]["rules"] for name in mesh.facts}
-
-    mesh.start("a", *sky, "--satellite", "ONEWEB-0012", released=True)
-    released = plans()
-    mesh.start("b", *sky, "--satellite", "ONEWEB-0010", released=False)
-    assert len(plans()) == 2
-    mesh.client("b").post("/v1/connect", address=mesh.address("a"))
-    until(lambda: plans() == released, 60)
-    mesh.start("a", *sky, "--satellite", "ONEWEB-0012", released=False)
-    until(lambda: rules() == {"rules 5"} and len(plans()) == 1 and plans() != released, 60)
-    assert meshd("ping", "b", home=mesh.folder / "a").code == 0
-    mesh.start("b", *sky, "--satellite", "ONEWEB-0010", released=True)
-    until(lambda: plans() == released, 60)
-
-
-@pytest.mark.extended
-@only_0_1_0
-def test_a_released_daemon_relays_a_served_model_and_is_given_none(mesh: MixedMesh) -> None:
-    for name in ("near", "relay", "far"):
-        mesh.start(name, *(("--slots", "0") if name == "near" else ()), released=name == "relay")
-    for name in ("near", "far"):
-        mesh.client(name).post("/v1/connect", address=mesh.address("relay"))
-    for name in ("near", "far"):
-        until(lambda at=name: sum(node["reachable"] for node in mesh[at].nodes()) == 3, 60)
-    served = meshd("serve", str(DIGITS / "digits.onnx"), home=mesh.folder / "near")
-    assert served.out == "digits is served on far\n"
-    until(lambda: mesh.client("far").get("/v1/served"), 60)
-    (answer,) = mesh["near"].infer("digits", np.load(DIGITS / "images.npy")[:1])
-    assert answer.outputs["label"][0] == np.load(DIGITS / "labels.npy")[0]
-    assert "[node-too-old]" in meshd("forward", "0:relay:80", home=mesh.folder / "near").err
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize(
-    ("mesh", "rules", "link"),
-    [("0.2.0", 2, ()), ("0.6.0", 4, ("--link", "acquisition=40s", "--link", "tick=1m"))],
-    indirect=["mesh"],
-)
-def test_a_formation_keeps_its_rules_until_all_have_the_latest(
-    mesh: MixedMesh, rules: int, link: tuple[str, ...]
-) -> None:
-    epoch = f"2026-01-01T12:00:00Z@{format_time(MissionClock().now())}"
-    sky = "--constellation", "suncatcher", "--epoch", epoch, "--speed", "60", *link
-    old, new = mesh.folder / "old.plan", mesh.folder / "new.plan"
-    words = "topology", *sky[:2], "--from", "2026-01-01T12:00:00Z", *link
-    mesh.released(*words, "--save", str(old))
-    assert meshd(*words, "--link", f"rules={rules}", "--save", str(new)).code == 0
-    assert old.read_bytes() == new.read_bytes()
-
-    def policies() -> set[str]:
-        return {mesh[name].status()["plan"]["policy"] for name in mesh.facts}
-
-    mesh.start("a", *sky, "--satellite", "suncatcher-1-1", released=True)
-    released = policies()
-    mesh.start("b", *sky, "--satellite", "suncatcher-1-2-1-1", released=False)
-    assert len(policies()) == 2
-    mesh.client("b").post("/v1/connect", address=mesh.address("a"))
-    until(lambda: policies() == released, 60)
-    mesh.start("a", *sky, "--satellite", "suncatcher-1-1", released=False)
-    until(lambda: len(policies()) == 1 and policies() != released, 60)
-    assert meshd("ping", "b", home=mesh.folder / "a").code == 0
-
-
-@pytest.mark.extended
-@only_0_2_0
 def test_language_models_pass_between_the_releases(mesh: MixedMesh, tmp_path: Path) -> None:
     folder = write_decoder(tmp_path / "m", "qwen2")
     write_tokenizer(folder, None, {"chat_template.jinja": "{{ messages[0].content }}"})
@@ -373,15 +237,11 @@ def test_language_models_pass_between_the_releases(mesh: MixedMesh, tmp_path: Pa
     serve("b", "--on", "old")
     assert {ask(at, model) for at in ("old", "new") for model in "ab"} == {expected(1)}
     (folder / "generation_config.json").write_text('{"repetition_penalty": 1.5}')
-    assert serve("c", "--on", "old,new").startswith("c is served on new > new\n")
+    serve("c", "--on", "old")
     assert ask("new", "c") == expected(1.5) != expected(1) == ask("new", "c", repetition_penalty=1)
-    serve("d", "--on", "old")
-    with pytest.raises(MeshError, match="repetition_penalty to 1"):
-        ask("new", "d")
 
 
 @pytest.mark.extended
-@only_0_2_0
 @pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
 def test_a_model_is_served_on_a_daemon_of_the_other_release(mesh: MixedMesh, released: bool):
     mesh.start("near", "--slots", "0", released=released)
