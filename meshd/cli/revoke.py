@@ -27,7 +27,7 @@ from meshd.cli.tokens import TOKEN_ID, book_entry, names_certificate
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.features import V6
+from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE
 from protocols.types import Instant
 
 if TYPE_CHECKING:
@@ -150,7 +150,7 @@ def _revoke_tokens(
     _record_revoked(folder, tokens, now)
     if outdated:
         print_warning(
-            "nodes of release 0.5.0 or earlier still accept a revoked token; "
+            f"nodes older than {OLDEST_PEER_RELEASE} may still accept a revoked token; "
             f"upgrade {some_names(outdated)}"
         )
     if json:
@@ -196,7 +196,7 @@ def _find_tokens(authority: CertificateAuthority, text: str, unlisted: bool) -> 
 
 
 def _publish_token_revocations(client: Client, records: Sequence[Any]) -> list[str]:
-    """Publish revocations, and return the names of the known nodes that cannot enforce them.
+    """Publish revocations, and return the names of the nodes that may not enforce them.
 
     Raises:
         MeshError: "bad-record" if the daemon itself cannot, or any error of the request.
@@ -206,7 +206,7 @@ def _publish_token_revocations(client: Client, records: Sequence[Any]) -> list[s
         raise MeshError("bad-record", f"{message}; upgrade it, or give the --home of another")
     rows = client.get("/v1/nodes")  # This comes first, as the client may revoke its own token.
     publish_records(client, records)
-    unable = (row for row in rows if V6 not in row["features"])
+    unable = (row for row in rows if OLDEST_PEER not in row["features"])
     return [row["name"] for row in unable if row["state"] != "left"]
 
 

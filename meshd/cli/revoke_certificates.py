@@ -19,7 +19,7 @@ from meshd.host.adapters.certificate_authority import CertificateAuthority, Sign
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.certificate import CertificateRevocation
 from protocols.errors import MeshError
-from protocols.features import V7
+from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE
 from protocols.types import Instant, NodeId
 
 ATTEMPTS_MAX = 3
@@ -167,18 +167,16 @@ def _warn_of_cut_off(client: Client, nodes_before: list[dict[str, Any]]) -> None
 
 
 def _warn_of_earlier_releases(signed: SignedRevocations, nodes: list[dict[str, Any]]) -> None:
-    """Warn of the relays that read only the revocation list, and so may admit a revoked node."""
+    """Warn of the nodes that are too old, since they still link and may admit a revoked node."""
     revoked = {each.node for each in signed.matching}
     remaining = (row for row in nodes if row["node"] not in revoked and row["state"] != "left")
-    outdated = [row["name"] for row in remaining if V7 not in row["features"]]
-    if outdated and signed.unlisted:
-        print_warning(
-            f"the revocation list is full and omits {len(signed.unlisted):,} of the revoked "
-            "certificates, which nodes of release 0.6.0 or earlier therefore ACCEPT until they "
-            f"expire; upgrade {some_names(outdated)}"
-        )
-    if outdated:
-        print_warning(
-            "nodes of release 0.6.0 or earlier enforce only the latest revocation list, which an "
-            f"older copy of the operator's folder can replace; upgrade {some_names(outdated)}"
-        )
+    outdated = [row["name"] for row in remaining if OLDEST_PEER not in row["features"]]
+    if not outdated:
+        return
+    risk = "an older copy of the operator's folder can replace"
+    if signed.unlisted:
+        risk = f"is full and omits {len(signed.unlisted):,} of the revoked certificates"
+    print_warning(
+        f"nodes older than {OLDEST_PEER_RELEASE} may enforce only the latest revocation list, "
+        f"which {risk}; upgrade {some_names(outdated)}"
+    )
