@@ -81,9 +81,13 @@ class DiskMonitor:
         self._look(now)
         self._waited_ns[operation] = 0
 
-    def on_committed(self, now: Instant) -> None:
-        """Record that the commit in progress is on the disk."""
-        self._end("commit", now)
+    def on_committed(self, now: Instant, flush_ns: Duration = 0) -> None:
+        """Record that the commit in progress is on the disk.
+
+        Args:
+            flush_ns: The time for which the commit has waited for blobs before it began.
+        """
+        self._end("commit", now, flush_ns)
         self._refusal = ""
 
     def on_refused(self, code: str, now: Instant) -> None:
@@ -142,14 +146,17 @@ class DiskMonitor:
             self._waited_ns[operation] += elapsed_ns
         self._looked_at = now
 
-    def _end(self, operation: DiskOperation, now: Instant) -> None:
+    def _end(self, operation: DiskOperation, now: Instant, flush_ns: Duration = 0) -> None:
         """Forget a write that has ended, and learn from its duration if the disk is merely slow."""
         self._look(now)
         taken_ns = self._waited_ns.pop(operation, 0)
         if taken_ns > SLOW_WRITE_MAX_NS:
             return
         self._recent_ns.append(taken_ns)
-        self._commit_s = _announced_s(sorted(self._recent_ns)[1], self._commit_s)
+        typical_ns = sorted(self._recent_ns)[1]
+        if typical_ns > PROMPT_WRITE_NS:  # On a fast disk, a long flush only means many blobs.
+            typical_ns += min(flush_ns, SLOW_WRITE_MAX_NS)
+        self._commit_s = _announced_s(typical_ns, self._commit_s)
         if taken_ns * 3 // 2 > STALL_NS:
             earlier_ns = self._slowest_ns if now < self._slow_until else 0
             self._slowest_ns = max(earlier_ns, taken_ns)

@@ -101,10 +101,12 @@ class CommitQueue:
         """
         self._disk.on_use()
         while True:
+            began_s = trio.current_time()
             try:
                 if ports.blobs.has_unflushed:  # a row may refer to an unflushed blob
                     await run_in_thread(ports.blobs.flush)
-                return await self._disk.time_commit(ports.store.commit(rows))
+                flush_s = trio.current_time() - began_s
+                return await self._disk.time_commit(ports.store.commit(rows), flush_s)
             except StoreBlocked as error:
                 self._disk.on_refused(error)
             await trio.sleep(RETRY_COMMIT_S)

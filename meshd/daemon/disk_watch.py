@@ -61,11 +61,15 @@ class DiskWatch:
         if self._wakeup:
             self._wakeup.unpark()
 
-    async def time_commit(self, commit: Awaitable[None]) -> None:
-        """Wait for one attempt at a commit. If that raises `StoreBlocked`, call `on_refused`."""
+    async def time_commit(self, commit: Awaitable[None], flush_s: float) -> None:
+        """Wait for one attempt at a commit. If that raises `StoreBlocked`, call `on_refused`.
+
+        Args:
+            flush_s: The time for which the attempt has waited for blobs.
+        """
         self._monitor.on_begun("commit", _now())
         await commit
-        self._monitor.on_committed(_now())
+        self._monitor.on_committed(_now(), round(flush_s * SECOND))
         self._refusal = None
         if self._monitor.code:
             self._review()

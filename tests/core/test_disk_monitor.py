@@ -95,6 +95,17 @@ def test_one_slow_write_announces_nothing_and_two_quick_ones_end_an_announcement
     assert disk.announced_s == [4, 0]
 
 
+@pytest.mark.parametrize(("commit_s", "announced_s"), [(0, []), (6, [8, 16])])
+def test_the_wait_for_blobs_counts_only_on_a_slow_disk(commit_s, announced_s):
+    disk = Disk()
+    for flush_s in (0, 0, 6, 0, 0):
+        disk.monitor.on_begun("commit", disk.now)
+        disk.wait(commit_s)
+        disk.monitor.on_committed(disk.now, flush_s * SECOND)
+        disk.review()
+    assert disk.announced_s == announced_s
+
+
 def test_a_freeze_of_the_daemon_during_a_write_is_no_stall():
     disk = Disk()
     disk.monitor.on_begun("commit", disk.now)

@@ -11,10 +11,11 @@ import os
 import sqlite3
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 
+from meshd.host.adapters.atomic_file import fsync_path
 from meshd.host.adapters.disk_space import allocated_bytes
 from meshd.host.adapters.store import error_name, is_corruption, upsert
 from protocols.types import Cid
@@ -27,6 +28,13 @@ _LOG_SHARE = 1 / 32
 
 _LOG_PAGES = (8, 1_000)
 """The least and the greatest number of pages at which the write-ahead log is checkpointed."""
+
+_SCHEMA = (
+    "PRAGMA auto_vacuum = FULL;"  # Free pages go back to the file system.
+    "PRAGMA journal_mode = WAL;"
+    "CREATE TABLE IF NOT EXISTS blobs (key TEXT PRIMARY KEY, value BLOB NOT NULL);"
+)
+"""The statements that set up the database, and change nothing if it is set up already."""
 
 
 class CorruptDatabase(OSError):
@@ -51,20 +59,29 @@ class SmallBlobs:
     @cached_property
     def _database(self) -> sqlite3.Connection:
         os.close(os.open(self._path, os.O_CREAT | os.O_RDWR, 0o600))
+        if not self._path.stat().st_size:
+            self._create()
         database = sqlite3.connect(self._path, check_same_thread=False)
         try:
             database.executescript(
-                "PRAGMA auto_vacuum = FULL;"  # Free pages go back to the file system.
-                "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;"
+                f"PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; {_SCHEMA}"
                 f"PRAGMA wal_autocheckpoint = {self._log_pages};"
                 f"PRAGMA journal_size_limit = {(self._log_pages + 8) * _PAGE_BYTES};"
-                "CREATE TABLE IF NOT EXISTS blobs (key TEXT PRIMARY KEY, value BLOB NOT NULL)"
             )
         except BaseException:
             database.close()
             raise
         weakref.finalize(self, database.close)
         return database
+
+    def _create(self) -> None:
+        """Make the empty database durable with a single flush, since commits wait for that.
+
+        A crash may leave it corrupt, but it then holds nothing and is discarded.
+        """
+        with closing(sqlite3.connect(self._path)) as database:
+            database.executescript(f"PRAGMA synchronous = OFF; {_SCHEMA}")
+        fsync_path(self._path)
 
     @property
     def disk_bytes(self) -> int:
