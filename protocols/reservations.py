@@ -13,8 +13,8 @@ from typing import Annotated, TypeAlias
 from msgspec import UNSET, Meta
 from msgspec.structs import replace
 
-from protocols import abilities
 from protocols.bounds import STAGES_MAX
+from protocols.features import OLDEST_PEER
 from protocols.jobspec import JobSpec, Limits, ReservedMemory
 
 Reservations: TypeAlias = Annotated[tuple[ReservedMemory, ...], Meta(max_length=STAGES_MAX + 1)]
@@ -63,9 +63,9 @@ def reserving(limits: Limits, size_mb: int) -> Limits:
 def offered_limits(limits: Limits, features: Container[str]) -> Limits:
     """Return the limits of an offer to a node with these features.
 
-    In an offer only `reserved_mb` reserves memory, so those of release 0.4.0 reserve none.
+    In an offer only `reserved_mb` reserves memory, and an unknown node is not sent that key.
     """
-    size_mb = limits.reservation_mb if abilities.RESERVATIONS.is_among(features) else 0
+    size_mb = limits.reservation_mb if OLDEST_PEER in features else 0
     return replace(limits, reserved_mb=size_mb or UNSET)
 
 

@@ -158,7 +158,7 @@ class Directory:
     def supports(self, node: NodeId, ability: Ability) -> bool:
         """Return whether a node has an ability. An unknown node has those that are assumed."""
         member = self.members.get(node)
-        return ability.is_assumed if member is None else ability.feature in member.presence.features
+        return ability.is_assumed if member is None else ability.is_among(member.presence.features)
 
     def is_sick(self, node: NodeId) -> bool:
         """Return whether a node has announced that its disk is full, locked or stalled."""
@@ -179,11 +179,6 @@ class Directory:
             return self.budgets[node]
         member = self.members.get(node)
         return DEFAULT_BUDGET if member is None else budget_in(member.presence.features)
-
-    def lacking(self, ability: Ability) -> list[NodeId]:
-        """Return the members that do not have an ability."""
-        members = self.members.items()
-        return [node for node, each in members if ability.feature not in each.presence.features]
 
     def tagged(self, tags: Iterable[int]) -> list[NodeId]:
         """Return the nodes that have these short tags, skipping tags that are not known yet."""

@@ -657,7 +657,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Book a shorter period.",
         ),
         "older-nodes": (
-            "Some member runs a release before 0.5.0, and cannot follow this change of the sky.",
+            "A daemon of release 0.9.0 knows a member that is too old to follow this sky.",
             "Upgrade the nodes that the message names.",
         ),
         "unknown-version": (

@@ -22,7 +22,7 @@ from protocols.appended import shortened
 from protocols.bounds import INPUTS_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError
-from protocols.features import LONG_RUNS, V4, V5, features_of
+from protocols.features import LONG_RUNS, OLDEST_PEER, features_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.reservations import offered_limits
 
@@ -181,9 +181,9 @@ def test_a_row_of_0_4_0_reserves_nothing() -> None:
 
 def test_an_offer_names_its_reservation_only_to_a_node_that_reserves() -> None:
     declared = Limits(memory_mb=64)
-    assert offered_limits(declared, (V4, V5)).reserved_mb == 64
-    assert offered_limits(replace(declared, reserved_mb=32), (V4,)) == declared
-    assert offered_limits(replace(declared, reserved_mb=0), (V4, V5)) == declared
+    assert offered_limits(declared, (OLDEST_PEER,)).reserved_mb == 64
+    assert offered_limits(replace(declared, reserved_mb=32), ()) == declared
+    assert offered_limits(replace(declared, reserved_mb=0), (OLDEST_PEER,)) == declared
 
 
 def test_a_function_cannot_publish_its_results(tmp_path: Path) -> None:
