@@ -27,6 +27,7 @@ from sim.scenario.files import ScenarioFile, scenario_from_mapping, to_toml
 from sim.scenario.lattice_plan import plan_of_lattice
 from sim.world import World, WorldOptions
 from tests.sim.operator_steps import announce_outage
+from tests.sim.sample_worlds import add_sites
 
 MANOEUVRES_PER_YEAR = 40
 """Number of manoeuvres of each satellite in a year."""
@@ -144,7 +145,7 @@ def lattice_warning() -> LatticeWarning:
     start = WALKER_EPOCH + 12 * HOUR + 5 * MINUTE
     plan = plan_of_lattice(spec.lattice, start, start + 10 * MINUTE)
     world = World(1, plan, physics=WorldOptions(lattice=spec, check_invariants=False))
-    world.add_sites(WorkPolicy(1), WorkPolicy(0))
+    add_sites(world, WorkPolicy(1), WorkPolicy(0))
     world.start()
     world.run_for(2 * MINUTE)  # until the aggregators have heard enough roll calls
     before, name, after = plan.names[OUT_SITE - 1 : OUT_SITE + 2]

@@ -22,6 +22,7 @@ from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.engine.random_streams import random_stream
 from sim.world import World, WorldOptions
 from tests.bench.measure import in_a_process, memory_peak_mb
+from tests.sim.sample_worlds import add_sites
 
 CITIES = (
     "London",
@@ -63,7 +64,7 @@ def world_of(code: str, seconds: int) -> World:
     plan = build_plan(sky, policy_for(sky), WALKER_EPOCH, end)
     options = WorldOptions(roster="all", predict_arrivals=False, check_invariants=False)
     world = World(1, plan, physics=options)
-    world.add_sites(WorkPolicy(slots=1), WorkPolicy(slots=0))
+    add_sites(world, WorkPolicy(slots=1), WorkPolicy(slots=0))
     world.start()
 
     def send(source: str, destination: str) -> None:

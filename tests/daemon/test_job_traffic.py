@@ -28,6 +28,7 @@ from sim.scenario.actions import Submit
 from sim.scenario.workload import stored_job
 from sim.world import World, WorldOptions, submit_job
 from tests.scheduler.jobs.guarded_jobs import full_mesh
+from tests.sim.sample_worlds import add_sites
 
 pytestmark = pytest.mark.long
 
@@ -45,7 +46,7 @@ def plan(ground_rate_bps: float = 1e8) -> ContactPlan:
 
 def constellation(ground_rate_bps: float = 1e8) -> World:
     world = World(1, plan(ground_rate_bps), physics=WorldOptions(roster="all"))
-    world.add_sites(WorkPolicy(1), WorkPolicy(0))
+    add_sites(world, WorkPolicy(1), WorkPolicy(0))
     world.start()
     world.run_for(5 * SECOND)
     return world

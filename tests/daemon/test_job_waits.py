@@ -27,6 +27,7 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, JobId, NodeId
 from sim.engine.modelled_shards import task_command
 from sim.world import World, WorldOptions
 from tests.sim.operator_steps import announce_outage
+from tests.sim.sample_worlds import add_sites
 
 NOON = parse_time("2026-01-01T12:00:00Z")
 """The time at which the worlds of these tests start."""
@@ -172,7 +173,7 @@ def test_a_job_behind_a_gap_names_the_pass_and_starts_in_it() -> None:
     sky = sky_from_preset("S:1400:86.4:1/1/0", [find_city("London")])
     plan = build_plan(sky, policy_with(sky, {"isl": "none"}), NOON, NOON + 12 * HOUR)
     world = World(1, plan, physics=WorldOptions(roster="all"))
-    world.add_sites(WorkPolicy(1), WorkPolicy(0))
+    add_sites(world, WorkPolicy(1), WorkPolicy(0))
     world.start()
     world.run_for(5 * SECOND)
     satellite = plan.names[0]

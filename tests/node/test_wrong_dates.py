@@ -12,7 +12,7 @@ from meshd.routing.steady_clock import CLOCK_ROW
 from protocols.types import HOUR, MINUTE, SECOND, Duration, PacketId
 from sim.world import World, WorldOptions, post_letter
 from tests.scheduler.standing import standing_worlds
-from tests.sim.sample_worlds import IDLE, LIGHT, WORKER
+from tests.sim.sample_worlds import IDLE, LIGHT, WORKER, add_sites
 
 DAY = 24 * HOUR
 YEARS = 7_305 * DAY
@@ -25,7 +25,7 @@ def line(*contacts: tuple[int, int, int, int]) -> World:
     kinds = ["ground", *["satellite"] * max(b for _, b, _, _ in contacts)]
     plan = plan_from_contacts(kinds, rows, LIGHT, (WALKER_EPOCH, WALKER_EPOCH + 3 * HOUR))
     world = World(1, plan, physics=WorldOptions(roster="all"))
-    world.add_sites(WORKER, IDLE)
+    add_sites(world, WORKER, IDLE)
     world.injector.waive_clocks()
     world.start()
     world.run_for(SECOND)

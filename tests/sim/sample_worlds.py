@@ -19,6 +19,12 @@ CITIES = ("London", "Sydney", "New York", "Tokyo", "Sao Paulo", "Johannesburg")
 WORKER, IDLE = WorkPolicy(slots=1), WorkPolicy(slots=0)
 
 
+def add_sites(world: World, satellite: WorkPolicy, ground: WorkPolicy) -> None:
+    """Add a host for every site of the contact plan, with the work policy for its kind."""
+    for name, kind in zip(world.plan.names, world.plan.kinds, strict=True):
+        world.add(name, name, satellite if kind == "satellite" else ground)
+
+
 def cabled(
     *links: str,
     seed: int = 1,
@@ -42,7 +48,7 @@ def planned(*contacts: tuple[int, int, int, int], seed: int = 1) -> World:
     rows = [(a, b, START + begin * SECOND, START + end * SECOND) for a, b, begin, end in contacts]
     plan = plan_from_contacts(["satellite"] * count, rows, LIGHT, (START, START + 1_000 * SECOND))
     world = World(seed, plan)
-    world.add_sites(WORKER, IDLE)
+    add_sites(world, WORKER, IDLE)
     world.start()
     return world
 
@@ -58,7 +64,7 @@ def iridium(
 ) -> World:
     """66 satellites and six cities, started. Their nodes know who lives where their links lead."""
     world = World(seed, iridium_plan(), physics=physics, queue=queue)
-    world.add_sites(WORKER, IDLE)
+    add_sites(world, WORKER, IDLE)
     world.start()
     return world
 

@@ -26,7 +26,7 @@ from tests.network.sky.sky_worlds import revoke
 from tests.scheduler.standing import standing_worlds
 from tests.scheduler.standing.standing_worlds import GROUND, SATELLITE, until
 from tests.scheduler.zones.zone_worlds import ONE_RING, lattice_and_plan
-from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER
+from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER, add_sites
 
 DAY = 24 * HOUR
 """One day in nanoseconds."""
@@ -44,7 +44,7 @@ def passes(lasts_ns: Duration, roster: Literal["all", "none"] = "all") -> World:
     rows = [(0, 1, begin, begin + 8 * MINUTE) for begin in begins]
     plan = plan_from_contacts(["ground", "satellite"], rows, LIGHT, (START, START + DAY))
     world = certified(World(1, plan, physics=WorldOptions(roster=roster, operators=1)), lasts_ns)
-    world.add_sites(WORKER, IDLE)
+    add_sites(world, WORKER, IDLE)
     world.start()
     world.run_for(SECOND)
     renew(world, GROUND, at=GROUND)

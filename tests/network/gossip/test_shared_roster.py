@@ -15,7 +15,7 @@ from meshd.scheduler.jobs.states import JobStatus
 from protocols.gossip import Digest, Records, Span
 from protocols.types import MICROSECOND, SECOND
 from sim.world import World, WorldOptions
-from tests.sim.sample_worlds import IDLE, WORKER, iridium, iridium_plan, submit
+from tests.sim.sample_worlds import IDLE, WORKER, add_sites, iridium, iridium_plan, submit
 
 pytestmark = pytest.mark.long
 
@@ -70,7 +70,7 @@ def test_packets_arrive_when_predicted_and_jobs_complete():
 
 def test_one_that_never_launched_is_found_out_by_its_neighbours_and_gets_no_work():
     world = World(1, iridium_plan(), physics=ALL)
-    world.add_sites(WORKER, IDLE)
+    add_sites(world, WORKER, IDLE)
     dead = "iridium-3-4"
     world.start(*(name for name in world.hosts if name != dead))
     world.run_for(30 * SECOND)
@@ -122,7 +122,7 @@ def test_sharing_the_plan_and_the_roster_does_not_change_the_trace():
     hashes = []
     for world_type in (World, UnsharedWorld):
         world = world_type(1, iridium_plan(), physics=replace(ALL, check_invariants=False))
-        world.add_sites(WORKER, IDLE)
+        add_sites(world, WORKER, IDLE)
         world.start()
         world.run_for(3 * SECOND)
         job = submit(world, "London", "Tokyo", 6, 1.0)

@@ -17,7 +17,7 @@ from sim.invariants.leftovers import owner_counts
 from sim.scenario.actions import Backup, RestoreBackup
 from sim.world import World
 from tests.network.sky.sky_worlds import count_blob_bytes, numbers, publish, stored
-from tests.sim.sample_worlds import IDLE, LIGHT, START, cabled
+from tests.sim.sample_worlds import IDLE, LIGHT, START, add_sites, cabled
 
 THIN_BPS = 64_000.0
 """The rate of a thin uplink, which carries 8,000 bytes a second."""
@@ -47,7 +47,7 @@ def over_a_station(satellites: int, passes: list[tuple[int, int, int]], end_s: i
         rates += [(1e9, 1e9)] * satellites
     kinds = ["ground", *["satellite"] * satellites]
     world = World(1, plan_from_contacts(kinds, rows, LIGHT, (START, end), rates_bps=rates))
-    world.add_sites(IDLE, IDLE)
+    add_sites(world, IDLE, IDLE)
     world.start()
     return world
 
@@ -179,7 +179,7 @@ def test_a_holder_that_has_failed_is_tried_again_in_its_next_pass(has_later_pass
     rows = [(0, site, START + begin * SECOND, START + to * SECOND) for site, begin, to in passes]
     kinds = ["ground", "satellite", "satellite"]
     world = World(1, plan_from_contacts(kinds, rows, LIGHT, (START, START + HOUR)))
-    world.add_sites(IDLE, IDLE)
+    add_sites(world, IDLE, IDLE)
     world.start()
     world.host("n1").blobs.full = True
     publish(world, "n0", stored(world, "n0", 1))

@@ -30,7 +30,7 @@ from sim.scenario.actions import Revoke
 from sim.world import World, WorldOptions
 from tests.node.health.reported_problems import find, shown
 from tests.scheduler.standing import standing_orders, standing_worlds
-from tests.sim.sample_worlds import IDLE, LIGHT, WORKER
+from tests.sim.sample_worlds import IDLE, LIGHT, WORKER, add_sites
 
 START = 20_000 * DAY
 PASS_NS = 5 * MINUTE
@@ -41,7 +41,7 @@ def passes(*begins_ns: Duration, wired: Iterable[str] = (), **options: int) -> W
     rows = [(0, 1, START + begin, START + begin + PASS_NS) for begin in begins_ns]
     plan = plan_from_contacts(["satellite", "ground"], rows, LIGHT, (START, START + 90 * DAY))
     world = World(1, plan, physics=WorldOptions(**options))  # type: ignore[arg-type]
-    world.add_sites(WORKER, IDLE)
+    add_sites(world, WORKER, IDLE)
     world.set_storage("n0", 1 << 20)
     for name in wired:
         world.add(name)

@@ -7,6 +7,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World
+from tests.sim.sample_worlds import add_sites
 
 
 def test_an_idle_node_offers_its_slots_soon_after_a_graceful_restart() -> None:
@@ -14,7 +15,7 @@ def test_an_idle_node_offers_its_slots_soon_after_a_graceful_restart() -> None:
     plan = plan_from_contacts(("satellite",) * 2, rows, MILLISECOND, (0, HOUR), ["a", "b"])
     world = World(1, plan)
     work = WorkPolicy(slots=4, kinds=("onnx",))
-    world.add_sites(work, work)
+    add_sites(world, work, work)
     world.start()
     world.run_for(5 * SECOND)
     worker = world.host("b")

@@ -33,6 +33,7 @@ from sim.lazy_world import LazyWorld
 from sim.world import World, WorldOptions
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.scheduler.services.service_groups import groups, leader, pause_s, serve, turn, wanted
+from tests.sim.sample_worlds import add_sites
 
 
 def ring_world():
@@ -42,7 +43,7 @@ def ring_world():
     policy = policy_with(sky, {"min_elevation_deg": 10.0})
     plan = build_plan(sky, policy, start, start + 600 * SECOND)
     world = World(1, plan, physics=WorldOptions(roster="all"))
-    world.add_sites(WorkPolicy(1), WorkPolicy(0))
+    add_sites(world, WorkPolicy(1), WorkPolicy(0))
     world.start()
     world.run_for(2 * SECOND)
     return world

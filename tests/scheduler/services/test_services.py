@@ -35,6 +35,7 @@ from protocols.outage import PlannedOutage
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
 from sim.world import World, WorldOptions
 from tests.sim.operator_steps import announce_outage
+from tests.sim.sample_worlds import add_sites
 
 pytestmark = pytest.mark.long
 
@@ -58,7 +59,7 @@ def ring() -> ContactPlan:
 def service_world(region: RegionSpec | None = LONDON, every_ns: Duration = 20 * SECOND) -> World:
     """Return a world in which the London station manages a service "count" over `region`."""
     world = World(3, ring(), physics=WorldOptions(roster="all"))
-    world.add_sites(WorkPolicy(1, ("wasm",)), WorkPolicy(0))
+    add_sites(world, WorkPolicy(1, ("wasm",)), WorkPolicy(0))
     world.start()
     world.run_for(5 * SECOND)
     home = world.host("London")

@@ -24,7 +24,7 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.engine.modelled_shards import HostWorkers
 from sim.invariants.leftovers import owner_counts, roots_of
 from sim.world import World, WorldOptions
-from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER
+from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER, add_sites
 
 PERIOD_MIN = 95
 PASS_MIN = 8
@@ -64,7 +64,7 @@ def passes(
         ["ground", "satellite"], rows, LIGHT, (START, START + days * 24 * HOUR)
     )
     world = World(seed, plan, physics=WorldOptions(roster="all", **options))  # type: ignore[arg-type]
-    world.add_sites(work, IDLE)
+    add_sites(world, work, IDLE)
     ground = world.host(GROUND)
     ground.config = replace(ground.config, result_retention=retention)
     world.start()
