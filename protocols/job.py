@@ -78,7 +78,7 @@ ANSWERS_BYTES_MAX = 16_384
 """Maximum size of the file with the answers of one turn of a service."""
 
 ANSWERS_OVERFLOW = f"has more than {ANSWERS_BYTES_MAX:,} bytes"
-"""The words by which a "bad-answers" failure, from any release, says that the file is too large."""
+"""The words of "bad-answers" that stand for `TurnFault.is_overflow` in release 0.9.0."""
 
 TURN_STDERR_MAX = 2_048
 """Maximum number of characters that are reported from the end of a turn's standard error."""
@@ -365,6 +365,15 @@ class TurnOutput(msgspec.Struct, frozen=True, array_like=True):
     """The end of the program's standard error."""
 
 
+class TurnFault(msgspec.Struct, frozen=True, array_like=True):
+    """The facts beside its error code that decide whether a request has made a turn fail."""
+
+    signal: Annotated[int, Meta(ge=0, le=255)] = 0
+    """The signal that has ended the program, or 0. A shell reports it as 128 plus the signal."""
+    is_overflow: bool = False
+    """Whether the answers were longer than `ANSWERS_BYTES_MAX`."""
+
+
 def stderr_end(text: str) -> str:
     """Return the end of a text that fits in `TurnOutput.stderr`, with a mark if it is cut."""
     mark = "[...]"
@@ -374,7 +383,7 @@ def stderr_end(text: str) -> str:
 class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A holder's report to the coordinator that a shard has succeeded or failed."""
 
-    optional_items = 5
+    optional_items = 6
 
     job: Job_
     shard: ShardIndex
@@ -401,6 +410,8 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """The size of the archive in `out_files`, or None if there is none or it is unknown."""
     turn: TurnOutput | None = None
     """The answers and the standard error of a turn, or None unless the offer had `is_turn`."""
+    turn_fault: TurnFault | None = None
+    """How a turn's run has failed, or None for any other report, and from release 0.9.0."""
 
 
 class Overdue(msgspec.Struct, frozen=True, array_like=True, tag="overdue"):

@@ -7,11 +7,12 @@ from typing import Any
 
 from meshd.base.log_text import end_of_lines
 from protocols.bounds import STDERR_CHARACTERS_MAX
+from protocols.fixed_texts import tail_heading
 
 _JOINED_CHARS = 1 << 17
 """Length at which an unfinished line is printed anyway. No worker sends so long a line."""
 
-_STDOUT_HEADING = "[the end of its standard output]\n"
+_STDOUT_HEADING = tail_heading("output")
 """The line that introduces the tail of stdout, which never continues an earlier line."""
 
 

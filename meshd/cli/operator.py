@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import os
-import re
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -32,6 +31,7 @@ from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError
+from protocols.fixed_texts import later_record
 from protocols.types import MINUTE, Duration, Instant, NodeId
 
 if TYPE_CHECKING:
@@ -43,9 +43,6 @@ FOLDER_VARIABLE = "MESHD_OPERATOR"
 
 BACKDATE_NS = 5 * MINUTE
 """Time by which a new certificate's validity is backdated, to allow for clock skew."""
-
-_LATER_NUMBER = re.compile(r"already has (?:statement|list) (\d+)")
-"""The words of "stale-record" and "stale-revocations" that give the number that the mesh has."""
 
 ID_BYTES_MAX = 1 << 16
 """Maximum number of bytes of standard input in which a node's id is looked for."""
@@ -279,8 +276,7 @@ def publish_statements(
 def later_sequence(error: MeshError) -> int:
     """Return the sequence number that made a daemon refuse a record, or 0 for any other error."""
     is_stale = error.code in ("stale-record", "stale-revocations")
-    found = _LATER_NUMBER.search(error.message) if is_stale else None
-    return int(found[1]) if found else 0
+    return later_record(error.message) if is_stale else 0
 
 
 def show(operator: Folder = None, at: At = None, json: Json = False) -> None:

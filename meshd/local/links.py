@@ -28,6 +28,7 @@ from meshd.host.adapters.laboratory_folder import (
 from meshd.local.layout import shape_of
 from meshd.local.process import LocalDaemon, settle
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.fixed_texts import peer_refusal_code
 from protocols.types import MILLISECOND, Duration, NodeId
 
 ANSWER_S = 15.0
@@ -190,7 +191,7 @@ class LocalLinks:
                 dialler.post("/v1/connect", address=address)
                 return True
             except MeshError as error:
-                remote_code = error.message.partition(":")[0]  # That of a refusal by the peer.
+                remote_code = peer_refusal_code(error.message)
                 if skips_revoked and "certificate-revoked" in (error.code, remote_code):
                     return False
                 failure = error

@@ -23,6 +23,7 @@ from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from protocols.blob import Chunk, ChunkBatch
+from protocols.fixed_texts import describe_faulty_blob
 from protocols.types import Cid
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -61,7 +62,7 @@ class DamageContainment(Invariant):
         require(is_once, "each damage is reported once", host.name, due, reports)
         if type(event) is BlobDamaged:
             self.reached["a damaged blob was found"] += 1
-            self._failed_runs.pop((host.index, f"blob {event.cid}"), None)
+            self._failed_runs.pop((host.index, describe_faulty_blob(event.cid)), None)
         elif type(event) is ShardFinished:
             self._check_run(host, event)
         elif type(event) is PayloadOffered and event.port == BLOB_PORT and host.blobs.flipped:

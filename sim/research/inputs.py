@@ -231,7 +231,7 @@ def reading(code: str, where: object) -> Iterator[None]:
     try:
         yield
     except InputError as error:
-        named = error.message.startswith((str(where), "cannot read"))
+        named = error.code == "unreadable-file" or error.message.startswith(str(where))
         raise (error if named else InputError(code, f"{where}: {error.message}")) from None
     except ValueError as error:
         raise InputError(code, f"{where}: {error}") from None

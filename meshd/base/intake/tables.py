@@ -43,6 +43,10 @@ _ONE_SEPARATOR = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}", re.ASCII)
 """Pattern for a number such as 8,000 or 8.000, whose separator may mark decimals or thousands."""
 
 
+class MissingHeader(InputError):
+    """No row of a text names the columns of the expected table."""
+
+
 class AmbiguousNumber(str):
     """A cell such as 8,000 whose table does not show whether it means eight or eight thousand.
 
@@ -98,7 +102,7 @@ def read_table(
                 remarks = (*titles, *_COMMENT_LINE.findall(text, lines.tell() - 1))
                 return _rows(lines, delimiter, headings, number, is_header, plain, remarks)
         titles.append(line[:HEADER_CHARS_MAX])
-    raise InputError("bad-csv", f"no row names its columns; {describe(text)}")
+    raise MissingHeader("bad-csv", f"no row names its columns; {describe(text)}")
 
 
 def split_row(line: str, delimiter: str = "") -> list[str]:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import re
-
-_HEADING = re.compile(r"(\[the end of its standard \w+\]\n)")
-"""Pattern of the line with which a worker pool introduces the end of each stream."""
+from protocols.fixed_texts import TAIL_HEADING
 
 _OVERLAP_CHARS = 64
 """Number of characters that two windows on a stream must share in order to be joined."""
@@ -25,7 +22,7 @@ def unseen_part(before: str, tail: str) -> str:
 
 def _sections(tail: str) -> dict[str, str]:
     """Return the text below each heading. A program may print such a heading itself."""
-    pieces = ["", *_HEADING.split(tail)]
+    pieces = ["", *TAIL_HEADING.split(tail)]
     sections: dict[str, str] = {}
     for heading, text in zip(pieces[::2], pieces[1::2], strict=True):
         sections[heading] = sections.get(heading, "") + text

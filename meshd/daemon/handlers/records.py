@@ -19,6 +19,7 @@ from meshd.host.adapters.address import validate_address
 from protocols.bounds import RECORDS_MAX
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.errors import InputError, MeshError
+from protocols.fixed_texts import describe_later_record
 from protocols.outage import OutageSchedule
 from protocols.record import Orbit, Record, verify
 from protocols.sky import SkyManifest
@@ -84,7 +85,8 @@ class RecordsApi:
             and known.record != entry.record
         ]
         if later:
-            message = f"the change is not in force: the mesh already has statement {max(later)}"
+            in_force = describe_later_record("statement", max(later))
+            message = f"the change is not in force: {in_force}"
             advice = "sign it from the latest copy of the operator's folder"
             raise MeshError("stale-record", f"{message} of its operator; {advice}")
 
@@ -103,10 +105,10 @@ class RecordsApi:
         if set(entries_of(statement.body)).difference(
             self._node.trust.revoked_by(statement.author)
         ):
+            in_force = describe_later_record("list", self._node.gossip.sequence(entry.tag))
             message = (
                 f"the revocation is not in force: its list has the number {statement.sequence}, "
-                f"but the mesh already has list {self._node.gossip.sequence(entry.tag)}; "
-                "revoke from the latest copy of the operator's folder"
+                f"but {in_force}; revoke from the latest copy of the operator's folder"
             )
             raise MeshError("stale-revocations", message)
 

@@ -41,6 +41,7 @@ from meshd.host.adapters.small_blobs import CorruptDatabase, SmallBlobs
 from meshd.host.adapters.unreported_blobs import UnreportedBlobs
 from protocols import cid as cids
 from protocols.errors import MeshError
+from protocols.fixed_texts import describe_faulty_blob
 from protocols.types import Cid
 
 BLOBS_FOLDER = "blobs"
@@ -159,7 +160,7 @@ class BlobStore:
     def absence(self, cid: Cid) -> MeshError:
         """Return the error, "blob-damaged" or "blob-missing", for a blob that is not stored."""
         if self.is_lost(cid):
-            return MeshError(DAMAGED, f"blob {cid}")
+            return MeshError(DAMAGED, describe_faulty_blob(cid))
         return MeshError("blob-missing", f"the blob {cid} is not here")
 
     def has(self, cid: Cid) -> bool:

@@ -24,6 +24,7 @@ from meshd.base.intake.places import (
     parse_station_table,
     point_with_map_file,
 )
+from meshd.base.intake.tables import MissingHeader
 from meshd.base.intake.text import (
     decode,
     describe,
@@ -129,7 +130,7 @@ def expand_station_files(places: Iterable[str], folder: Path = Path()) -> Iterat
                 "; give GeoJSON points or a CSV table, in which "
                 "the expected columns are name, latitude_deg, longitude_deg and altitude_m"
             )
-            advice = form * error.message.startswith("no row")
+            advice = form * isinstance(error, MissingHeader)
             raise InputError(error.code, f"{place}: {error.message}{advice}") from None
 
 

@@ -14,6 +14,7 @@ from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.files import OUTPUT_FILES_MAX, OutputFile
+from protocols.fixed_texts import describe_faulty_blob
 from protocols.types import Cid
 
 _LINE_BYTES = 1_200
@@ -76,7 +77,7 @@ def _renamed_files(request: RecallOutput, store: BlobPort) -> tuple[OutputFile, 
     """Read the earlier listing, and move its files into the folder of the new run."""
     recall = request.recall
     data = read_listing(store, recall.output)
-    missing = MeshError("blob-missing", f"blob {recall.output}")
+    missing = MeshError("blob-missing", describe_faulty_blob(recall.output))
     files = None if data is None else parse_listing(data)
     if files is None or len(files) > OUTPUT_FILES_MAX:
         raise missing
@@ -95,7 +96,7 @@ def _pin(cids: Iterable[Cid], store: BlobPort, pinned: list[Cid]) -> list[int]:
     for cid in cids:
         size = store.retain(cid) if store.verify(cid) else None
         if size is None:
-            raise MeshError("blob-missing", f"blob {cid}")
+            raise MeshError("blob-missing", describe_faulty_blob(cid))
         pinned.append(cid)
         sizes.append(size)
     return sizes

@@ -46,6 +46,10 @@ _TIME = re.compile(
 """Pattern of a calendar or day-of-year date, with an optional time of day and time zone."""
 
 
+class NoSuchTime(InputError):
+    """A timestamp is well formed, but its day or time does not exist, such as 30 February."""
+
+
 def julian_date(at: Instant) -> tuple[float, float]:
     """Return the Julian date of the UTC midnight that starts the day, and the day's fraction."""
     days, rest = divmod(at, DAY)
@@ -143,9 +147,9 @@ def _instant_of(match: re.Match[str]) -> Instant:
     try:
         midnight = calendar_instant(year, month, day, (ordinal - 1) * DAY)
     except ValueError as error:
-        raise InputError("bad-time", f"no such time: {match[0]!r} ({error})") from None
+        raise NoSuchTime("bad-time", f"no such time: {match[0]!r} ({error})") from None
     if not (1 <= ordinal <= 365 + isleap(year) and hour < 24 and minute < 60 and second <= 60):
-        raise InputError("bad-time", f"no such time: {match[0]!r}")
+        raise NoSuchTime("bad-time", f"no such time: {match[0]!r}")
     part = match["part"] or "0"
     one: int = 10 ** len(part)
     clock = (

@@ -26,7 +26,7 @@ from meshd.base.names import nearest
 from meshd.base.units import rate_as_number
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.elements import RejectedEntry
-from meshd.orbits.sky.timescale import format_time, parse_ccsds_time
+from meshd.orbits.sky.timescale import NoSuchTime, format_time, parse_ccsds_time
 from meshd.queries.interchange.exported import (
     Warn,
     WholeContact,
@@ -373,9 +373,9 @@ def _instant(word: str, reference: Instant) -> Instant:
         return min(reference + int(word[1:]) * SECOND, 1 << 62)  # huge offsets end in 2116
     try:
         return parse_ccsds_time(word)
-    except InputError as error:
-        if error.message.startswith("no such"):
-            raise InputError("bad-line", f"no such day or time: {word}") from None
+    except NoSuchTime:
+        raise InputError("bad-line", f"no such day or time: {word}") from None
+    except InputError:
         message = f"{word!r} is not a time; write +60 or 2026/06/28-12:00:00"
         raise InputError("bad-line", message) from None
 

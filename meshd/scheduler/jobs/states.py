@@ -29,7 +29,7 @@ from protocols.bounds import (
     Text,
 )
 from protocols.guard import InputsDigest, Members
-from protocols.job import OutFiles, Requester, ResultStored, Traffic, TurnOutput
+from protocols.job import OutFiles, Requester, ResultStored, Traffic, TurnFault, TurnOutput
 from protocols.jobspec import JobSpec, Kind, ShardSpec
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.reservations import (
@@ -243,7 +243,7 @@ class ShardRow(LastFieldOptional, frozen=True):
     carry an older epoch and are rejected.
     """
 
-    optional_items = 10
+    optional_items = 11
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -287,6 +287,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     """True if the latest run is known to have been offered with `MESHD_INPUT_NAME`, else None."""
     turn: TurnOutput | None = None
     """The answers and the standard error of a turn's latest reported run, or None."""
+    turn_fault: TurnFault | None = None
+    """How that run has failed, or None if it has succeeded or its holder has not said."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""

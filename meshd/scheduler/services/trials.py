@@ -13,18 +13,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from protocols.job import ANSWERS_OVERFLOW
+from protocols.job import ANSWERS_OVERFLOW, TurnFault
 from protocols.types import NodeId
 
 _DELIBERATE = ("command-failed", "wasm-failed", "bad-answers", "answers-unsupported")
 """The error codes of a program that has ended by itself. Others may be due to a node's overload."""
 
-_KILLED = re.compile(r"the command ended with (signal (9|15)|exit code (137|143))\b")
-"""The start of the message about a command that has died of SIGKILL or SIGTERM.
+_KILL_SIGNALS = (9, 15)
+"""SIGKILL and SIGTERM, which come from outside a program and so are not its verdict."""
 
-A shell reports such a death of its child as 128 plus the signal. Hosts of all releases give these
-failures the code "command-failed", so only the message tells them from the program's own verdict.
-"""
+_KILLED_IN_0_9_0 = re.compile(r"the command ended with (signal (9|15)|exit code (137|143))\b")
+"""The start of the message by which a host of release 0.9.0 reports one of `_KILL_SIGNALS`."""
 
 
 @dataclass(slots=True)
@@ -106,15 +105,21 @@ class TurnFailure(NamedTuple):
 
     code: str
     message: str = ""
+    fault: TurnFault | None = None
+    """The host's account of the failure. Only if there is none is the message read instead."""
 
     @property
     def cause(self) -> str:
         """The error code, or "killed" if the program has died of SIGKILL or SIGTERM."""
-        return "killed" if _KILLED.match(self.message) else self.code
+        if self.fault is None:
+            return "killed" if _KILLED_IN_0_9_0.match(self.message) else self.code
+        return "killed" if self.fault.signal in _KILL_SIGNALS else self.code
 
     @property
     def is_overflow(self) -> bool:
         """Whether the program's answers were too long for their file."""
+        if self.fault is not None:
+            return self.fault.is_overflow
         return self.code == "bad-answers" and ANSWERS_OVERFLOW in self.message
 
     @property

@@ -290,9 +290,8 @@ class TurnDriver(ABC, Generic[Driven]):
         """Handle a turn or trial turn that has failed, has lost its node, or has found none."""
         assert service.row.job is not None
         view = self._scheduler.coordinator.find(service.row.job)
-        failure = TurnFailure(
-            code, last_run(self._scheduler.catalogue.led.get(service.row.job)).message
-        )
+        run = last_run(self._scheduler.catalogue.led.get(service.row.job))
+        failure = TurnFailure(code, run.message, run.fault)
         self._on_job_ended(service, failure, now)
         has_run = view and view.rows[0].failures and code not in (*INPUT_ERRORS, DAMAGED)
         if service.is_trying_update:

@@ -305,7 +305,7 @@ def _record(
 ) -> None:
     """Keep the outcome of a request or an update for its caller."""
     row = service.row
-    code, message = failure or ("", "")
+    code, message, _ = failure or TurnFailure("")
     service.outcomes[request] = LocalOutcome(row.turn, row.state, answer, code, message)
     if len(service.outcomes) > OUTCOMES_MAX:
         del service.outcomes[next(iter(service.outcomes))]

@@ -8,7 +8,7 @@ from wasm_programs import OPEN, READ, WASI, WRITE, open_call, output_of, program
 from meshd.host.workers import pool as pool_module
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
-from protocols.job import ANSWERS_BYTES_MAX, TURN_STDERR_MAX, TurnOutput
+from protocols.job import ANSWERS_BYTES_MAX, TURN_STDERR_MAX, TurnFault, TurnOutput
 from protocols.types import SECOND
 from tests.host.images.image_builder import needs
 from tests.host.workers.image_harness import ImageHarness, busybox
@@ -32,6 +32,20 @@ async def test_only_a_successful_turn_that_writes_the_file_has_answers(harness):
     assert (await turn(harness, "touch $MESHD_ANSWERS")).turn == TurnOutput(b"", "")
     job = await harness.command("sh", "-c", "echo $MESHD_ANSWERS; touch out/.answers")
     assert job.data == b"\n" and job.out_files and not job.turn
+
+
+async def test_a_failed_turn_reports_its_signal_or_overflow_in_a_field(harness):
+    faults = {
+        "kill -9 $$": TurnFault(signal=9),
+        "exit 143": TurnFault(signal=15),
+        "exit 9": TurnFault(),
+        "mkdir $MESHD_ANSWERS": TurnFault(),
+        f"head -c {ANSWERS_BYTES_MAX + 1} /dev/zero >$MESHD_ANSWERS": TurnFault(is_overflow=True),
+    }
+    for script, fault in faults.items():
+        assert (await turn(harness, script)).turn_fault == fault
+    assert not (await turn(harness, "true")).turn_fault
+    assert not (await harness.command("sh", "-c", "exit 143")).turn_fault
 
 
 async def test_an_invalid_answers_file_fails_the_turn(harness):

@@ -9,6 +9,7 @@ import pytest
 from meshd.host.workers.child.command import _reason
 from meshd.host.workers.child.main import MESSAGE_CHARS_MAX, _shortened
 from meshd.scheduler.services.trials import Blame, TurnFailure
+from protocols.job import ANSWERS_OVERFLOW, TurnFault
 
 REFUSAL = TurnFailure("command-failed", "the command ended with exit code 1")
 TIMEOUT = TurnFailure("wall-limit")
@@ -52,6 +53,15 @@ def test_a_long_standard_error_does_not_hide_a_kill(blame):
     message = _shortened(f"{_reason(-SIGKILL)}: {'x' * MESSAGE_CHARS_MAX} end")
     assert len(message) == MESSAGE_CHARS_MAX and message.endswith(" end")
     assert not rejects(blame, TurnFailure("command-failed", message))
+
+
+@pytest.mark.parametrize("message", ["", "it was shot", _reason(-SIGKILL), ANSWERS_OVERFLOW])
+def test_the_wording_of_a_message_changes_no_verdict(blame, message):
+    killed = TurnFailure("command-failed", message, TurnFault(SIGKILL))
+    assert not rejects(blame, killed)
+    assert rejects(blame, TurnFailure("command-failed", message, TurnFault()))
+    assert TurnFailure("bad-answers", message, TurnFault(is_overflow=True)).is_overflow
+    assert not TurnFailure("bad-answers", message, TurnFault()).is_overflow
 
 
 def test_a_turn_without_requests_needs_no_control(blame):

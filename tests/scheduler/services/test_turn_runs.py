@@ -11,7 +11,7 @@ from msgspec import msgpack
 from meshd.core import FlushBlobs, JobSubmitted, ShardFinished, ShardLogged
 from meshd.scheduler.jobs.coordinator.turn_runs import TurnRun, last_run
 from meshd.scheduler.jobs.states import JobStatus
-from protocols.job import Release, TurnOutput
+from protocols.job import Release, TurnFault, TurnOutput
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import SECOND
 from sim.engine.modelled_shards import HostWorkers
@@ -50,6 +50,13 @@ def test_answers_from_another_node_survive_a_restart(monkeypatch, answers, lines
     world.start("a")
     world.run_for(1)
     assert last_run(store(world).jobs["t"]) == TurnRun(lines, "note")
+
+
+def test_the_signal_of_a_failed_turn_reaches_its_coordinator(monkeypatch):
+    failed = ShardFinished("", "command-failed", "it was shot", turn_fault=TurnFault(signal=9))
+    world = begin_turn(monkeypatch, lambda _, shard: replace(failed, run=shard.run))
+    world.run_for(2 * SECOND)
+    assert last_run(store(world).jobs["t"]).fault == TurnFault(signal=9)
 
 
 def test_a_failed_turn_has_its_message_and_standard_error(monkeypatch):

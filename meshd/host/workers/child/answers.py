@@ -7,10 +7,11 @@ from pathlib import Path
 
 from meshd.core import RunShard
 from meshd.host.workers.child.passing_errors import raise_if_passing
+from meshd.host.workers.child.program_error import ProgramError
 from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.sandbox.beneath import open_beneath
 from protocols.errors import MeshError
-from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_OVERFLOW, ANSWERS_VARIABLE
+from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_OVERFLOW, ANSWERS_VARIABLE, TurnFault
 
 _PATH = "out/.answers"
 """The file's path in the working directory. A WebAssembly module can write only below `out`."""
@@ -37,7 +38,7 @@ def take_answers(folder: RunFolder) -> bytes | None:
         raise_if_passing(error)
         raise _refusal("is not a readable, regular file; write to that path itself") from None
     if len(data) > ANSWERS_BYTES_MAX:
-        raise _refusal(f"{ANSWERS_OVERFLOW}; write shorter answers")
+        raise _refusal(f"{ANSWERS_OVERFLOW}; write shorter answers", is_overflow=True)
     try:
         data.decode()
     except UnicodeDecodeError as error:
@@ -47,5 +48,6 @@ def take_answers(folder: RunFolder) -> bytes | None:
     return data
 
 
-def _refusal(fault: str) -> MeshError:
-    return MeshError("bad-answers", f"${ANSWERS_VARIABLE} {fault}")
+def _refusal(fault: str, *, is_overflow: bool = False) -> MeshError:
+    message = f"${ANSWERS_VARIABLE} {fault}"
+    return ProgramError("bad-answers", message, TurnFault(is_overflow=is_overflow))

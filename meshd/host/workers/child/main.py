@@ -33,6 +33,7 @@ from meshd.host.workers.child.out_files import (
     report_stray_files,
     report_unpassed_files,
 )
+from meshd.host.workers.child.program_error import ProgramError
 from meshd.host.workers.child.run_folder import PASSED_FOLDER, RUN_FOLDER, RunFolder
 from meshd.host.workers.child.shard_blobs import ShardBlobs
 from meshd.host.workers.child.staging import run_staged
@@ -209,6 +210,8 @@ class Worker:
             finished = replace(finished, output_bytes=size, data=data)
         except MeshError as error:
             finished = ShardFinished(shard.run, error.code, _shortened(error.message))
+            if shard.is_turn and isinstance(error, ProgramError):
+                finished = replace(finished, turn_fault=error.fault)
         except OSError as error:  # a disk error, since malformed inputs raise MeshError
             message = f"a worker cannot read or write: {error}"
             finished = ShardFinished(shard.run, "store-failed", message)

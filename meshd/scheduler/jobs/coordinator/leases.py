@@ -147,7 +147,7 @@ class Leases:
             row = replace(row, traffic=total_traffic((row.traffic, finished.traffic)))
             job.put(number, row)
         if job.name in self._store.service_turns:
-            row = replace(row, turn=finished.turn)
+            row = replace(row, turn=finished.turn, turn_fault=finished.turn_fault)
             job.put(number, row)
         if finished.code != "ok" or finished.output is None:
             return self.setbacks.on_failed(

@@ -21,6 +21,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.replicated_rows import failed_rows
 from meshd.scheduler.jobs.source_names import describe_input
 from meshd.scheduler.jobs.states import IDLE, NO_SECOND_HOLDER, FailedRun, Phase
+from protocols.fixed_texts import faulty_blob
 from protocols.job import SUPERSEDED, OutputsPublished
 from protocols.types import Cid, Duration, Instant, NodeId
 
@@ -269,7 +270,9 @@ class Setbacks:
         a timeout or a lack of room, because a result must not depend on a temporary fault.
         """
         passed = offers.passed_files(job, number) or ()
-        rows = (job.result_of(each.shard) for each in passed if message == f"blob {each.archive}")
+        rows = (
+            job.result_of(each.shard) for each in passed if each.archive == faulty_blob(message)
+        )
         suspects = self._directory.suspects
         is_unfetched = any(row and row.holder not in suspects for row in rows)
         return is_unfetched and code not in (*NOT_STORED, FETCH_TIMEOUT)
@@ -296,7 +299,7 @@ class Damage:
         An earlier stage's output that cannot be fetched is merely missing, and is made again.
         A timeout or a busy node is no sign of damage, unless the blob is beyond repair anyway.
         """
-        cid = Cid(message.removeprefix("blob "))
+        cid = faulty_blob(message)
         if code in (FETCH_TIMEOUT, *BUSY) and not self.is_fatal(job, number, cid, code):
             return None
         producers = map(job.result_of, job.spec_of(number).takes)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from protocols.job import TurnOutput, stderr_end
+from protocols.job import TurnFault, TurnOutput, stderr_end
 
 
 class TurnRun(NamedTuple):
@@ -21,6 +21,8 @@ class TurnRun(NamedTuple):
     """The end of the program's standard error."""
     message: str = ""
     """The reason why the run has failed, or "" if it has succeeded or its holder gave none."""
+    fault: TurnFault | None = None
+    """How the run has failed, or None if it has succeeded or its holder has not said."""
 
 
 def last_run(job: ActiveJob | None) -> TurnRun:
@@ -34,6 +36,6 @@ def last_run(job: ActiveJob | None) -> TurnRun:
     logged = (line.text for line in job.log.lines if line.stdout_offset is None)
     turn = row.turn or TurnOutput(None, stderr_end("".join(logged)))
     if turn.answers is None:
-        return TurnRun(None, turn.stderr, row.message)
+        return TurnRun(None, turn.stderr, row.message, row.turn_fault)
     lines = turn.answers.removesuffix(b"\n").split(b"\n") if turn.answers else ()
-    return TurnRun(tuple(lines), turn.stderr, row.message)
+    return TurnRun(tuple(lines), turn.stderr, row.message, row.turn_fault)

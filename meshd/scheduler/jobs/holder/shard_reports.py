@@ -124,6 +124,7 @@ class ShardReports:
             urgent=event.urgent or None,
             traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]),
             turn=event.turn or None,
+            turn_fault=event.turn_fault or None,
         )
         # Delay the report only if no shard needs this output and the leader is known.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2

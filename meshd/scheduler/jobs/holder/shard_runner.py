@@ -64,6 +64,7 @@ from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
 from meshd.scheduler.power.supply import PowerSupply
+from protocols.fixed_texts import describe_faulty_blob
 from protocols.job import (
     DISPLACED,
     JOB_END_CODES,
@@ -432,7 +433,9 @@ class ShardRunner:
             elif is_cut_off or (shard.lost and shard.offer.guardians):
                 effects += self._drop(shard.lease, now)
             elif shard.state is RunState.FETCHING:
-                effects += self._finish(shard, ShardFinished(shard.run, code, f"blob {cid}"), now)
+                effects += self._finish(
+                    shard, ShardFinished(shard.run, code, describe_faulty_blob(cid)), now
+                )
         return effects
 
     def on_blob_damaged(self, cid: Cid, now: Instant) -> list[Effect]:
@@ -445,14 +448,14 @@ class ShardRunner:
         for shard in list(self.held.values()):
             made = shard.finished
             if made is not None and cid in (made.output, *(made.out_files or ())):
-                lost = Finished(*shard.lease, DAMAGED, f"blob {cid}", None, 0, 0)
+                lost = Finished(*shard.lease, DAMAGED, describe_faulty_blob(cid), None, 0, 0)
                 effects += [
                     *self._reports.flush(now),
                     self._messenger.send(shard.scheduler, lost, now),
                 ]
             elif shard.state in (RunState.FETCHING, RunState.QUEUED) and shard.has(cid):
                 effects += self._finish(
-                    shard, ShardFinished(shard.run, DAMAGED, f"blob {cid}"), now
+                    shard, ShardFinished(shard.run, DAMAGED, describe_faulty_blob(cid)), now
                 )
         return effects
 

@@ -1,0 +1,58 @@
+"""The few parts of messages for people that another node or a client also reads as data.
+
+Release 0.9.0 reports these facts nowhere else, and reads them in our messages too. Each text is
+therefore written and read only here, and its wording is part of the protocol. Any other message may
+be reworded freely. A new fact gets an error code or a field instead.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Literal
+
+from protocols.types import Cid
+
+_BLOB_PREFIX = "blob "
+"""The text before the id in the message of a run that has failed because of a blob."""
+
+_LATER_RECORD = re.compile(r"already has (?:statement|list) (\d+)")
+"""Pattern of the text that `describe_later_record` writes."""
+
+TAIL_HEADING = re.compile(r"(\[the end of its standard \w+\]\n)")
+"""Pattern of the line that `tail_heading` writes."""
+
+
+def describe_faulty_blob(cid: Cid) -> str:
+    """Return the message of a run that has failed because a blob is missing or damaged."""
+    return _BLOB_PREFIX + cid
+
+
+def faulty_blob(message: str) -> Cid:
+    """Return the blob that `describe_faulty_blob` has named. Other messages match no blob's id."""
+    return Cid(message.removeprefix(_BLOB_PREFIX))
+
+
+def describe_later_record(kind: Literal["statement", "list"], sequence: int) -> str:
+    """Return the clause of a refusal that gives the sequence number of the record in force."""
+    return f"the mesh already has {kind} {sequence}"
+
+
+def later_record(message: str) -> int:
+    """Return the number that `describe_later_record` has put in a message, or 0 if it has none."""
+    found = _LATER_RECORD.search(message)
+    return int(found[1]) if found else 0
+
+
+def describe_peer_refusal(code: str, message: str) -> str:
+    """Return the message of a link that a peer has refused with an error code and a message."""
+    return f"{code}: {message}"
+
+
+def peer_refusal_code(message: str) -> str:
+    """Return the peer's error code in a message from `describe_peer_refusal`."""
+    return message.partition(":")[0]
+
+
+def tail_heading(stream: str) -> str:
+    """Return the line of a job's log that introduces the end of standard "output" or "error"."""
+    return f"[the end of its standard {stream}]\n"
