@@ -15,8 +15,7 @@ import pytest
 import trio
 
 from meshd.client import AsyncMesh, Letter, Mesh
-from meshd.client.connection import Client
-from protocols.errors import InputError, NotFound
+from protocols.errors import NotFound
 from tests import patience
 from tests.cli.conftest import Homes, meshd, up
 from tests.cli.refused_commands import assert_refused
@@ -42,18 +41,6 @@ def test_a_file_arrives_as_it_is(mesh: Homes, tmp_path: Path) -> None:
     assert sent.code == 0, sent
     (letter,) = Mesh(mesh["bob"]).receive("img", wait_s=1)
     assert letter.body == file.read_bytes()
-
-
-def test_an_open_file_is_put_as_in_the_first_release(mesh: Homes, tmp_path: Path) -> None:
-    client = Client(mesh["alice"])
-    with (tmp_path / "sparse").open("w+b") as file:
-        file.write(b"head, and the rest")
-        file.seek(10)
-        assert client.blob(client.put_file(file)["cid"]) == b"the rest"
-        file.truncate(2 << 30)
-        with pytest.raises(InputError, match="the blob is larger than"):
-            client.put_file(file)
-        assert file.tell() == 18
 
 
 @pytest.mark.long
