@@ -31,7 +31,7 @@ def test_it_relays_and_receives_letters_but_gets_no_work(tmp_path: Path) -> None
         for command, words in (("nodes", "must be upgraded"), ("doctor", "older than 0.9.0")):
             lines = meshd(command, home=tmp_path / "near").out.splitlines()
             (line,) = (each for each in lines if words in each)
-            assert "old" in line.split()
+            assert "old" in line.replace(";", " ").split()
         assert [row["name"] for row in near.nodes() if row["too_old"]] == ["old"]
 
         where = ("sh", "-c", "sleep 1; printenv MESHD_WORKER_NODE")
