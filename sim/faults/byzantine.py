@@ -109,7 +109,7 @@ class Liar:
 
     def _equivocal(self, host: Host, number: int) -> Records:
         """Build a record whose address differs for each neighbour, under one sequence number."""
-        body = Presence(host.name, host.config.site, (f"/sim/{host.name}/{number}",))
+        body = _with_addresses(host, (f"/sim/{host.name}/{number}",))
         sequence = _last_sequence(host) + SEQUENCE_LEAD
         host.waived.add("presence")
         return Records((self._record(host.id, sequence, body, by=host),))
@@ -118,7 +118,7 @@ class Liar:
         """Build records that advertise unusable addresses and zero-delay links to all nodes."""
         sequence = _last_sequence(host) + SEQUENCE_LEAD
         # Keep the true site: a false one would cost the node all contacts until the record expires.
-        nowhere = Presence(host.name, host.config.site, ("", "x" * 1_000, "/ip4/0.0.0.0/tcp/0"))
+        nowhere = _with_addresses(host, ("", "x" * 1_000, "/ip4/0.0.0.0/tcp/0"))
         # After a restart the node believes its own false record and expects these links to exist.
         host.waived.update(("links", "presence"))
         near = LinkState(tuple(StandingLink(tag_of(node), 0) for node in self._others(host)), ())
@@ -226,6 +226,11 @@ class Liar:
     def _expired_certificate(self, host: Host) -> SignedCertificate:
         ended_at = self._simulator.now - SECOND
         return self._authorities.certify(host.index, host.id, host.config.site, ended_at)
+
+
+def _with_addresses(host: Host, addresses: tuple[str, ...]) -> Presence:
+    """Return a false presence of a host. It keeps the features, or the host would get no work."""
+    return Presence(host.name, host.config.site, addresses, features=host.config.features)
 
 
 def _last_sequence(host: Host) -> int:
