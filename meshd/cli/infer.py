@@ -17,7 +17,7 @@ import typer
 
 from meshd.cli.model import Name
 from meshd.cli.out_option import is_stdout
-from meshd.cli.output import FAILED, Home, Json, format_count
+from meshd.cli.output import FAILED, Home, Json, format_count, format_ms
 from meshd.client.connection import Client, served_path
 from meshd.host.adapters import output_file
 from meshd.host.adapters.terminal import (
@@ -193,7 +193,7 @@ class _Tally:
         self._skipped += answer.skipped
         if answer.gap_ms is not None:
             self._gaps_ms.append(answer.gap_ms)
-            print_status(f"hand-over to {answer.node}: a gap of {answer.gap_ms:.1f} ms")
+            print_status(f"hand-over to {answer.node}: a gap of {format_ms(answer.gap_ms, 1)}")
         if answer.error is None:
             self._answered += 1
             self._times.append((answer.round_trip_ms, answer.overhead_ms - answer.queue_ms))
@@ -208,8 +208,9 @@ class _Tally:
         parts += [f"{count} refused ({code})" for code, count in self.refused.items()]
         if self._times:
             whole_ms, own_ms = map(statistics.median, zip(*self._times, strict=True))
-            parts.append(f"median round trip {whole_ms:.1f} ms ({own_ms:.1f} ms of software)")
-        longest = f", the longest gap {max(self._gaps_ms):.1f} ms" if self._gaps_ms else ""
+            software = f"{format_ms(own_ms, 1)} of software"
+            parts.append(f"median round trip {format_ms(whole_ms, 1)} ({software})")
+        longest = f", the longest gap {format_ms(max(self._gaps_ms), 1)}" if self._gaps_ms else ""
         return ", ".join([*parts, format_count(len(self._gaps_ms), "hand-over") + longest])
 
 
@@ -233,7 +234,7 @@ def _show(
             elif answer.error is None and (output is None or not (is_stream or is_stdout(output))):
                 shown = "  ".join(_brief(*each) for each in answer.outputs.items())
                 print_line(
-                    f"{answer.number}  {answer.node}  {answer.round_trip_ms:.1f} ms  {shown}"
+                    f"{answer.number}  {answer.node}  {format_ms(answer.round_trip_ms, 1)}  {shown}"
                 )
             if output is not None and answer.error is None:
                 kept.append(_numbered(answer) if is_stream else answer.outputs)
@@ -350,11 +351,12 @@ def speed_lines(speed: dict[str, Any]) -> Iterator[str]:
 
     The token rate is compared with the upper bound set by compute time and light travel time.
     """
-    yield f"{' > '.join(speed['route'])}: the first token after {speed['first_token_ms']:,.0f} ms"
+    first_token = format_ms(speed["first_token_ms"], 0)
+    yield f"{' > '.join(speed['route'])}: the first token after {first_token}"
     if rate := speed["tokens_per_s"]:
         bound = speed["bound_tokens_per_s"]
         causes = f"{speed['compute_ms']:.1f} ms of compute and {speed['light_ms']:.1f} ms of light"
         yield f"{rate:.1f} tokens/s, {rate / bound:.0%} of the {bound:.1f} that {causes} allow"
     if speed["hand_overs"]:
-        longest = f"the longest gap {speed['gap_ms_max']:,.0f} ms"
+        longest = f"the longest gap {format_ms(speed['gap_ms_max'], 0)}"
         yield f"{format_count(speed['hand_overs'], 'hand-over')}, {longest}"

@@ -332,9 +332,9 @@ def _print_plan(answer: dict[str, Any]) -> None:
         "SHARD": shard_name,
         "STAGE": lambda row: row["stage"] or None,
         "NODE": "name",
-        "STARTS": lambda row: _from_now(row["starts_ms"]),
-        "ENDS": lambda row: _from_now(row["ends_ms"]),
-        "RESULT AFTER": lambda row: _from_now(row["arrives_ms"]),
+        "STARTS": lambda row: format_ms(row["starts_ms"]),
+        "ENDS": lambda row: format_ms(row["ends_ms"]),
+        "RESULT AFTER": lambda row: format_ms(row["arrives_ms"]),
         **({"WAITS FOR": describe_pass} if any(map(describe_pass, rows)) else {}),
         "ENERGY": lambda row: format_energy(row["energy_j"]),
         **({"RUNS BECAUSE": "runs_because"} if any(r.get("runs_because") for r in rows) else {}),
@@ -351,7 +351,7 @@ def _print_plan(answer: dict[str, Any]) -> None:
             energy += f", without {unknown} of {len(rows)} runs, whose nodes do not report it"
     print_line("")
     start = ("expected start", answer.get("expected_start"))
-    done = ("done after", _from_now(answer["took_ms"]))
+    done = ("done after", format_ms(answer["took_ms"]))
     print_fields([start, done, ("energy", energy), *_traffic_field(answer)])
     for remark in answer["remarks"]:
         print_status(remark)
@@ -359,12 +359,6 @@ def _print_plan(answer: dict[str, Any]) -> None:
 
 def _traffic_field(answer: dict[str, Any]) -> list[tuple[str, str]]:
     return [("traffic", describe_traffic(answer["traffic"]))] if answer.get("traffic") else []
-
-
-def _from_now(milliseconds: float | None) -> str:
-    if milliseconds is None or milliseconds < 1e3:
-        return format_ms(milliseconds)
-    return format_duration(milliseconds / 1e3)
 
 
 def _print_excluded(rows: list[dict[str, Any]], everyone: bool) -> None:

@@ -11,6 +11,7 @@ from meshd.cli.output import (
     Columns,
     Home,
     Json,
+    format_ms,
     print_fields,
     print_outcome,
     print_records,
@@ -107,7 +108,7 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
         "ANSWERS": "answers",
         "SERVED BY": "served_by",
         "HAND-OVERS": "hand_overs",
-        "LONGEST GAP": lambda row: f"{row['gap_ms_max']:.0f} ms",
+        "LONGEST GAP": lambda row: format_ms(row["gap_ms_max"], 0),
     }
     print_records(model["clients"], columns, "no client has used it in the last minute")
     print_line("")

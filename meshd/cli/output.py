@@ -376,8 +376,19 @@ def format_state(node: Mapping[str, Any]) -> str:
     return "drained" if node["state"] == "alive" else f"drained, {node['state']}"
 
 
-def format_ms(value: float | None) -> str:
-    return "-" if value is None else f"{value:.3f} ms"
+def format_ms(value: float | None, decimals: int = 3) -> str:
+    """Format a delay in a unit that fits it, as in "4.217 ms", "1.017 s" or "5 h 24 min".
+
+    Args:
+        value: The delay in milliseconds, or None if it is unknown.
+        decimals: The number of decimals of a delay below one second.
+    """
+    if value is None:
+        return "-"
+    if round(value, decimals) < 1_000:
+        return f"{value:.{decimals}f} ms"
+    seconds = value / 1_000
+    return f"{seconds:.3f} s" if seconds < 10 else format_duration(seconds)
 
 
 def format_bytes(count: int | None) -> str:

@@ -427,7 +427,7 @@ def _print_full_links(links: list[dict[str, Any]]) -> None:
         (
             "full on this path" if link["on_path"] else "full elsewhere",
             f"{link['from']} > {link['to']}: {link['priority']} packets wait "
-            f"{link['wait_ms']:,.0f} ms",
+            f"{format_ms(link['wait_ms'], 0)}",
         )
         for link in sorted(links, key=lambda link: not link["on_path"])
     ]

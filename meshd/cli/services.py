@@ -21,6 +21,7 @@ from meshd.cli.output import (
     format_bytes,
     format_count,
     format_duration,
+    format_ms,
     print_chunks,
     print_fields,
     print_outcome,
@@ -95,7 +96,7 @@ def ls(home: Home = None, json: Json = False) -> None:
         "NOW ON": "node_name",
         "NEXT": "next_name",
         "HAND-OVERS": "hand_overs",
-        "LONGEST GAP": lambda row: f"{row['gap_ms_max']:.0f} ms",
+        "LONGEST GAP": lambda row: format_ms(row["gap_ms_max"], 0),
         "STATE": _brief,
     }
     empty = "no services; start one with: meshd service run NAME -- COMMAND"
@@ -160,7 +161,7 @@ def show(name: Address, home: Home = None, json: Json = False) -> None:
         "FROM": "begin",
         "LAST STATE": "finish",
         "TURNS": "turns",
-        "GAP BEFORE": lambda row: f"{row['gap_ms']:.0f} ms",
+        "GAP BEFORE": lambda row: format_ms(row["gap_ms"], 0),
         "WHY": lambda row: _WHY.get(row["why"], f"the previous node failed [{row['why']}]"),
     }
     print_records(answer["tenures"], columns, "no satellite has run it yet")

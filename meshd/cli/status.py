@@ -310,7 +310,7 @@ def peers(home: Home = None, json: Json = False) -> None:
 
 def _link_state(row: dict[str, Any]) -> str:
     wait_ms = row.get("queue_wait_ms")  # A daemon of release 0.4.0 has no such field.
-    full = "" if wait_ms is None else f", full ({wait_ms:,.0f} ms)"
+    full = "" if wait_ms is None else f", full ({format_ms(wait_ms, 0)})"
     return f"{row['kind']}{full}" if row["ready"] else "handshake"
 
 

@@ -4,7 +4,9 @@ export const clock = (t) => iso(t).slice(11, 19);
 export const dateTime = (t) => `${iso(t).slice(0, 10)} ${clock(t)} UTC`;
 export const whole = (value) => Math.round(value).toLocaleString("en");
 export const count = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
-export const ms = (value) => `${value.toFixed(1)} ms`;
+// A delay in milliseconds, which gets a larger unit from one second on.
+export const ms = (value, decimals = 1) =>
+  value < 1000 ? `${value.toFixed(decimals)} ms` : duration(value / 1000);
 export const percent = (share) => `${Math.round(share * 100)}%`;
 
 export function duration(seconds) {

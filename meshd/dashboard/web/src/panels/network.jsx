@@ -1,5 +1,6 @@
 // Why the network is as it is: the panels of a route, a pair and a node.
 import { act, session } from "../api.js";
+import { fibreMs, LIGHT_KM_MS } from "../delays.js";
 import { bytes, clock, count, duration, ms, percent, whole } from "../format.js";
 import { distance, distanceToSegment, EARTH_KM, isEclipsed } from "../maths.js";
 import { isLive, mesh } from "../mesh.js";
@@ -9,7 +10,6 @@ import { Action, Fault, Go, List, Row } from "./parts.jsx";
 import { Passes } from "./passes.jsx";
 import { Problems } from "./problems.jsx";
 
-const LIGHT_KM_MS = 299.792458;
 const BASIS = {
   plan: "Predicted over all satellites, with or without a daemon",
   members: "Predicted over the nodes that are alive",
@@ -25,6 +25,15 @@ function rangeKm(snapshot, a, b) {
   return p && q && distance(p, q) * EARTH_KM;
 }
 
+// The delay of the fibre between two ground stations, or null for any other pair. The plan joins
+// two stations in no other way.
+function fibreDelayMs(snapshot, a, b) {
+  const { frame } = snapshot;
+  const areStations = [a, b].every((key) => frame.index.get(key) >= frame.satellites);
+  const [p, q] = [a, b].map((key) => positionOf(snapshot, key));
+  return areStations && p && q ? fibreMs(p, q) : null;
+}
+
 const remains = ({ frame }, contact) =>
   `for ${contact.finish >= frame.horizon ? "over " : ""}${duration(contact.finish - view.t)}`;
 const measuredOf = (link) =>
@@ -33,7 +42,7 @@ const measuredOf = (link) =>
     link?.rtt_ms >= 0 && `${ms(link.rtt_ms)} round trip`,
     link?.bytes_s && `${bytes(link.bytes_s)}/s`,
     ...Object.entries(link?.full_ms ?? {}).map(
-      ([from, waitMs]) => `full: packets wait ${whole(waitMs)} ms at ${from}`,
+      ([from, waitMs]) => `full: packets wait ${ms(waitMs, 0)} at ${from}`,
     ),
   ]
     .filter(Boolean)
@@ -76,8 +85,10 @@ export function RoutePanel({ route, snapshot }) {
     each.path.length ? `${count(each.path.length - 1, "hop")}, ${ms(each.rtt_ms)}` : "no route";
   const hop = (a, b) => {
     const [link, km] = [snapshot.link(a, b), rangeKm(snapshot, a, b)];
-    if (link?.full_ms?.[a] >= 0) return <b class="bad">full, {whole(link.full_ms[a])} ms wait</b>;
-    return link?.standing ? ms((link.rtt_ms ?? 0) / 2) : km ? ms(km / LIGHT_KM_MS) : "link";
+    if (link?.full_ms?.[a] >= 0) return <b class="bad">full, {ms(link.full_ms[a], 0)} wait</b>;
+    if (link?.standing) return ms((link.rtt_ms ?? 0) / 2);
+    const fibre = fibreDelayMs(snapshot, a, b);
+    return fibre ? `fibre, ${ms(fibre)}` : km ? ms(km / LIGHT_KM_MS) : "link";
   };
   return (
     <>
@@ -187,6 +198,7 @@ export function PairPanel({ snapshot }) {
   const contacts = snapshot.frame.contactsOf(a, view.t).filter((contact) => contact.peer === b);
   const [link, km] = [snapshot.link(a, b), rangeKm(snapshot, a, b)];
   const isOpen = link?.standing || contacts[0]?.begin <= view.t;
+  const fibre = contacts.length > 0 && fibreDelayMs(snapshot, a, b);
   const state = !isOpen
     ? "Not linked"
     : snapshot.hasFailed(a, b, contacts[0]?.begin)
@@ -199,7 +211,8 @@ export function PairPanel({ snapshot }) {
       </h2>
       {km > 0 && (
         <p class="sub">
-          {whole(km)} km apart, {ms(km / LIGHT_KM_MS)} of light
+          {whole(km)} km apart,{" "}
+          {fibre ? `${ms(fibre)} by fibre` : `${ms(km / LIGHT_KM_MS)} of light`}
         </p>
       )}
       <p class="next">

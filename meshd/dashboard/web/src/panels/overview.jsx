@@ -1,6 +1,6 @@
 // The panel while nothing is selected: what is wrong, what works, and what can be done.
 import { act, session } from "../api.js";
-import { clock, whole } from "../format.js";
+import { clock, ms } from "../format.js";
 import { isLive, jobs, mesh } from "../mesh.js";
 import { goTo } from "../view.js";
 import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
@@ -103,7 +103,7 @@ export function Overview({ snapshot }) {
                 {from} to {to}
               </Go>
             }
-            value={`${whole(waitMs)} ms wait`}
+            value={`${ms(waitMs, 0)} wait`}
             bad
           />
         )}

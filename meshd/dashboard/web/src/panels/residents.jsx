@@ -29,6 +29,21 @@ function report(row) {
   return facts.filter(Boolean).join("; ");
 }
 
+// Whole numbers are exact, and others have six significant digits.
+const figure = (value) =>
+  Number.isSafeInteger(value) ? String(value) : String(Number(value.toPrecision(6)));
+
+const Metrics = ({ metrics = {} }) =>
+  Object.keys(metrics).length > 0 && (
+    <span class="metrics">
+      {Object.entries(metrics).map(([name, value]) => (
+        <span>
+          {name} <b>{figure(value)}</b>
+        </span>
+      ))}
+    </span>
+  );
+
 function Rollout({ program, node }) {
   const missing = program.missing.map((name) => ({ node_name: name, state: "missing" }));
   const rows = [...program.nodes].sort(byUrgency).concat(missing);
@@ -43,6 +58,7 @@ function Rollout({ program, node }) {
           bad={isFailing(row)}
         >
           {report(row)}
+          <Metrics metrics={row.metrics} />
         </Row>
       )}
     >

@@ -1,5 +1,5 @@
 // Services and served models: where they are, who uses them, and how they have moved.
-import { clock, count, whole } from "../format.js";
+import { clock, count, ms } from "../format.js";
 import { models, services } from "../mesh.js";
 import { goTo } from "../view.js";
 import { Go, List, Row } from "./parts.jsx";
@@ -34,7 +34,7 @@ function Model({ model, node }) {
           <Row title={node(row.node_name)} value={count(row.answers, "answer")}>
             {row.served_by && `from ${row.served_by}; `}
             {count(row.hand_overs, "handover")}
-            {row.hand_overs > 0 && `, the longest gap ${whole(Math.round(row.gap_ms_max))} ms`}
+            {row.hand_overs > 0 && `, the longest gap ${ms(row.gap_ms_max, 0)}`}
           </Row>
         )}
       />
