@@ -66,6 +66,8 @@ class ResidentState(StrEnum):
     """The node has deleted the program and its folder. Only reports have this state."""
     MISSING = "missing"
     """The node has lost the program, and its origin has not sent it again."""
+    TAKEN_OVER = "taken-over"
+    """Another origin has taken the program over on the node, so this one has no say there."""
     OTHER = "other"
     """The result of `parse` for an error code or an unknown state. It is never sent or shown."""
 
@@ -96,6 +98,11 @@ class ResidentState(StrEnum):
     def is_failing(self) -> bool:
         """Whether the program is down, or its latest version has been rejected."""
         return self in (self.BACKOFF, self.ROLLED_BACK)
+
+    @property
+    def is_down(self) -> bool:
+        """Whether the program waits for a restart, or the node has answered with an error code."""
+        return self in (self.BACKOFF, self.OTHER)
 
     @property
     def is_stopped(self) -> bool:
@@ -132,6 +139,10 @@ class ResidentOrder(msgspec.Struct, frozen=True, array_like=True, tag="reside"):
     """The number by which users know `spec`."""
     spec: JobSpec | None = None
     """The job to run, whose blobs the origin has, or None if nothing is to be started."""
+    takeover: Nanoseconds = 0
+    """The stamp of the command with which the origin has taken the program over, or 0."""
+    is_left_out: bool = False
+    """Whether the member must end its process and keep its folder, while the others run on."""
 
 
 class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing"):
@@ -155,6 +166,8 @@ class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing
     restarts: Count = 0
     error: Annotated[str, Meta(max_length=ERROR_CHARS_MAX)] = ""
     log: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] = ""
+    takeover: Nanoseconds = 0
+    """The stamp of the takeover that has won if the state is `taken-over`, and otherwise 0."""
 
 
 class ResidentReportSeen(msgspec.Struct, frozen=True, array_like=True, tag="residing-seen"):

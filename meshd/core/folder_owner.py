@@ -19,3 +19,5 @@ class FolderOwner(msgspec.Struct, frozen=True):
 
     A removal with a lower stamp concerns an earlier program of the same name.
     """
+    takeover: Instant = 0
+    """The stamp with which the origin has taken the folder over, or 0 if it has not."""

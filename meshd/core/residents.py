@@ -113,6 +113,10 @@ class StartResident(msgspec.Struct, frozen=True, tag="StartResident"):
     updates: bool = False
     canaries: tuple[NodeId, ...] = ()
     """The nodes that must prove the version first. By default, an update chooses one."""
+    takes_over: bool = False
+    """Whether the nodes are to hand over the program that another node has started there."""
+    named: tuple[NodeId, ...] = ()
+    """The nodes that were given without a pattern, which return if they were taken out."""
 
 
 class StopResident(msgspec.Struct, frozen=True, tag="StopResident"):
@@ -121,6 +125,8 @@ class StopResident(msgspec.Struct, frozen=True, tag="StopResident"):
     name: str
     here: bool = False
     """Whether only the copy on this node is meant, even if this node has started a namesake."""
+    nodes: tuple[NodeId, ...] = ()
+    """The only nodes to stop, which are taken out of the program. By default, all stop."""
 
 
 class RemoveResident(msgspec.Struct, frozen=True, tag="RemoveResident"):
@@ -155,6 +161,9 @@ class ResidentNodeView:
     age_ns: Duration | None
     """The age of the report, or None if there has been none."""
     is_canary: bool = False
+    is_held: bool = False
+    """Whether the node waits for the canaries, even if `state` shows that it fails."""
+    is_left_out: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,10 +20,11 @@ def owner_path(folder: Path) -> Path:
 
 
 def record_owner(home: Path, owner: FolderOwner) -> None:
-    """Write the owner of a folder once. If the disk is full, the next run tries again."""
+    """Record a folder's first or new owner. If the disk is full, the next run tries again."""
     folder = resident_folder(home, owner.program)
     with suppress(OSError, MeshError):
-        if _read_owner(folder) is None:
+        known = _read_owner(folder)
+        if known is None or (known.origin, known.takeover) != (owner.origin, owner.takeover):
             folder.parent.mkdir(mode=0o700, exist_ok=True)
             write_atomically(owner_path(folder), msgspec.json.encode(owner))
 

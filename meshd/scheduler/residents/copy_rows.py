@@ -54,7 +54,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             scratch_bytes_max=limits.scratch_mb << 20 if limits.scratch_mb else UNSET,
         )
         settings = replace(self.settings, ports=self.settings.ports or (row.name,))
-        owner = FolderOwner(row.program, row.origin, row.name, row.stamp)
+        owner = FolderOwner(row.program, row.origin, row.name, row.stamp, row.takeover)
         return RunResident(
             row.program, row.name, self.number, settings, shard, row.account, row.is_trial, owner
         )
@@ -102,6 +102,12 @@ class CopyRow(msgspec.Struct, array_like=True):
     """Whether `current` has been ended for the space that it takes."""
     found: FolderOwner | None = None
     """A folder that a restore has found, and that the program got only after the backup."""
+    is_left_out: bool = False
+    """Whether the origin has taken this node out of the program."""
+    takeover: Instant = 0
+    """The stamp of the origin's latest takeover that was accepted, or 0 if there is none."""
+    is_taken_over: bool = False
+    """Whether this is the tombstone of a copy that has moved to another origin."""
 
     @property
     def key(self) -> str:
@@ -110,8 +116,18 @@ class CopyRow(msgspec.Struct, array_like=True):
     @property
     def is_active(self) -> bool:
         """Whether the program is meant to run."""
-        is_ended = self.is_stopped_locally or self.is_discarded
+        is_ended = self.is_left_out or self.is_stopped_locally or self.is_discarded
         return self.goal == "run" and self.wanted is not None and not is_ended
+
+    @property
+    def has_folder(self) -> bool:
+        """Whether the program has a folder here, or a restore has found one for it."""
+        return bool(self.program or self.found)
+
+    @property
+    def claim(self) -> tuple[Instant, NodeId]:
+        """The rank of the origin among those that have taken the program over."""
+        return self.takeover, self.origin
 
     @property
     def is_trial(self) -> bool:
@@ -129,6 +145,27 @@ class CopyRow(msgspec.Struct, array_like=True):
         versions = (self.proven, self.current, self.target if self.is_active else None)
         return list(dict.fromkeys(cid for each in versions if each for cid in each.cids))
 
+    def tombstone(self) -> CopyRow:
+        """Return what remains of the record once the program is gone."""
+        row = CopyRow(self.origin, self.name, self.stamp, self.goal, self.ordered)
+        return replace(row, certificate=self.certificate, found=self.found, takeover=self.takeover)
+
+    def hand_over(self, origin: NodeId, takeover: Instant) -> CopyRow:
+        """Give the record, with its folder and versions, to a new origin.
+
+        Returns:
+            The tombstone for the old origin.
+        """
+        tombstone = replace(self.tombstone(), goal="stop", found=None, is_taken_over=True)
+        if self.found and not self.program:
+            self.program = self.found.program
+        self.origin = origin
+        self.takeover = takeover
+        self.stamp = 0
+        self.certificate = None
+        self.found = None
+        return tombstone
+
 
 COPY_ROW = RowKind("resident-copy/", packed(CopyRow), RowPolicy.REWRITTEN)
 """A `CopyRow`. The origin and the program's name follow the prefix."""
@@ -141,12 +178,17 @@ def reattach_folders(rows: Mapping[str, bytes], folders: Iterable[FolderOwner]) 
         folders: The owners of the folders that the node has after the restore.
     """
     copies = {(row.origin, row.name): row for _, row in COPY_ROW.read(rows.items())}
-    changes = {}
+    changes: dict[str, bytes] = {}
     for owner in sorted(folders, key=lambda owner: owner.stamp):
+        if user := next((row for row in copies.values() if row.program == owner.program), None):
+            if owner.origin != user.origin and owner.takeover > user.takeover:
+                tombstone = user.hand_over(owner.origin, owner.takeover)
+                changes |= {row.key: msgpack.encode(row) for row in (tombstone, user)}
+            continue
         row = copies.get((owner.origin, owner.name)) or CopyRow(owner.origin, owner.name)
-        if owner.program == row.program or owner.stamp <= row.stamp:
+        if owner.stamp <= row.stamp:
             continue
         # Any namesake in the backup has been removed since, so only a tombstone remains of it.
-        tombstone = CopyRow(row.origin, row.name, row.stamp, "stop", row.ordered, found=owner)
+        tombstone = replace(row.tombstone(), goal="stop", found=owner, takeover=owner.takeover)
         changes[row.key] = msgpack.encode(tombstone)
     return changes

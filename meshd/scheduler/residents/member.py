@@ -43,6 +43,7 @@ from meshd.scheduler.placement.job_keys import key_fault
 from meshd.scheduler.residents.copy_rows import COPY_ROW, CopyRow, Version
 from meshd.scheduler.residents.peers import node_view, operator_refusal
 from meshd.scheduler.residents.supervisor import Supervisor
+from meshd.scheduler.residents.takeovers import Namesakes
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
 from protocols.jobspec import NO_OPTIONS, JobSpec
@@ -160,6 +161,10 @@ class ResidentMember:
             return "resident-exists"
         return "resident-full" if len(others) >= RESIDENTS_MAX else ""
 
+    def has_orphan(self, name: str) -> bool:
+        """Return whether this node has a copy of a program whose origin has been revoked."""
+        return any(c.row.name == name and self._is_revoked(c.row) for c in self.installed())
+
     def _settings_refusal(self, origin: NodeId, spec: JobSpec) -> str:
         """Return the code with which this node's present settings forbid a program, or ""."""
         if not self._policy.remote and origin != self._context.me:
@@ -181,7 +186,8 @@ class ResidentMember:
 
     def _add(self, row: CopyRow) -> Copy:
         def can_run(version: Version) -> bool:
-            is_refused = self._is_leaving or self._settings_refusal(row.origin, version.spec)
+            origin = supervisor.row.origin  # A takeover changes it.
+            is_refused = self._is_leaving or self._settings_refusal(origin, version.spec)
             return not is_refused and not self._context.holds.absent(version.cids)
 
         supervisor = Supervisor(row, can_run, self._context.pace.stretch(STALL_NS))
@@ -258,15 +264,30 @@ class ResidentMember:
         """
         copy = self.copies.get((origin, order.name))
         is_new = copy is None or order.stamp > copy.row.stamp
-        if is_new and (code := self._refusal(origin, order)):
-            report = ResidentReport(order.name, self._booted_at, self._next_time(now), code, 0)
-            report = self._describe(copy, report.sent_at) if copy else report
-            refused = replace(report, state=code, stamp=order.stamp, goal=None)
-            return [self._courier.send(origin, refused, now)]
-        effects = [] if copy else self._evict_tombstone()
-        copy = copy or self._add(CopyRow(origin, order.name))
+        if operator_refusal(self._trust, self._context.me, origin):
+            code = self._refusal(origin, order, origin) if is_new else ""
+            order = replace(order, takeover=0)
+            predecessor = None
+        else:
+            if order.spec is None and not self._allows_takeover:
+                order = replace(order, takeover=0)  # Its sender has nothing here to stop.
+            namesakes = self._namesakes(origin, order)
+            predecessor = namesakes.predecessor()
+            code = namesakes.refusal(allows_takeover=self._allows_takeover)
+            if is_new and not code:
+                code = self._refusal(origin, order, predecessor.origin if predecessor else origin)
+        if code:
+            return [self._refuse(origin, order, code, now)]
+        effects = [] if copy else self._evict_tombstone(predecessor)
+        if predecessor:
+            effects += self._hand_over(predecessor, origin, order, now)
+        copy = self.copies.get((origin, order.name)) or self._add(CopyRow(origin, order.name))
         # An order that arrives during a removal is taken when it is retransmitted.
         if is_new and not copy.row.is_discarded:
+            copy.row.is_left_out = order.is_left_out
+            copy.row.is_taken_over = False
+            if self._allows_takeover:
+                copy.row.takeover = max(copy.row.takeover, order.takeover)
             copy.supervisor.on_order(order, self._version_in(order))
             copy.fetch_code = ""
             copy.fetch_failures = 0
@@ -274,21 +295,67 @@ class ResidentMember:
         self._report_soon(copy, now)
         return [*effects, *self._review([copy], now)]
 
-    def _refusal(self, origin: NodeId, order: ResidentOrder) -> str:
-        """Return the code with which a new order is refused, or "" if it is accepted."""
+    @property
+    def _allows_takeover(self) -> bool:
+        return self._policy.allows_takeover or self._trust.operator_of(self._context.me) is not None
+
+    def _namesakes(self, origin: NodeId, order: ResidentOrder) -> Namesakes:
+        rows = (copy.row for copy in self.copies.values())
+        return Namesakes(origin, order, rows, self._is_revoked)
+
+    def _hand_over(
+        self, row: CopyRow, origin: NodeId, order: ResidentOrder, now: Instant
+    ) -> list[Effect]:
+        """Move a copy to a new origin, and tell the old one. Both rows go into one commit."""
+        copy = self.copies[row.origin, row.name]
+        is_revoked = self._is_revoked(row)
+        effects = self._review([copy], now) if is_revoked else []
+        if is_revoked:  # No code of a revoked node may run again, even after a rollback.
+            row.wanted = row.current = row.proven = None
+        if replaced := self.copies.get((origin, row.name)):
+            self._reports.remove(replaced)
+        tombstone = self._add(row.hand_over(origin, order.takeover))
+        self.copies[origin, row.name] = copy
+        self._hold(row)
+        self._hold(tombstone.row)
+        effects += [tombstone.persist(), copy.persist()]
+        if not is_revoked:
+            old = tombstone.row
+            followed = ResidentOrder(old.name, old.stamp)
+            effects.append(self._refuse(old.origin, followed, ResidentState.TAKEN_OVER, now))
+        return effects
+
+    def _refuse(self, origin: NodeId, order: ResidentOrder, code: str, now: Instant) -> Effect:
+        """Return the report that refuses an order. It is not retransmitted, but the order is."""
+        copy = self.copies.get((origin, order.name))
+        report = ResidentReport(order.name, self._booted_at, self._next_time(now), code, 0)
+        report = self._describe(copy, report.sent_at) if copy else report
+        refused = replace(report, state=code, stamp=order.stamp, goal=None)
+        if code == ResidentState.TAKEN_OVER:
+            refused = replace(refused, takeover=self._namesakes(origin, order).latest_takeover)
+        return self._courier.send(origin, refused, now)
+
+    def _refusal(self, origin: NodeId, order: ResidentOrder, holder: NodeId) -> str:
+        """Return the code with which a new order is refused, or "" if it is accepted.
+
+        Args:
+            holder: The origin whose copy the order concerns, which differs in a takeover.
+        """
         is_known = (origin, order.name) in self.copies
         code = operator_refusal(self._trust, self._context.me, origin)
         if not is_known and len(self.installed()) >= RECORDS_MAX:
             code = code or "resident-full"
-        if order.goal != "run":
-            done = ResidentState.STOPPED if order.goal == "stop" else ResidentState.REMOVED
-            return done if code and not is_known else ""
+        if order.goal != "run" or order.is_left_out:
+            if not code or is_known:
+                return ""
+            done = ResidentState.REMOVED if order.goal == "remove" else ResidentState.STOPPED
+            return done if holder == origin else code
         spec = order.spec
         if code or spec is None:
             return code or ResidentState.MISSING
         if not spec.resident or key_fault(spec, "a resident program"):
             return "bad-job"
-        return self._settings_refusal(origin, spec) or self.room_refusal(origin, order.name)
+        return self._settings_refusal(origin, spec) or self.room_refusal(holder, order.name)
 
     def _version_in(self, order: ResidentOrder) -> Version | None:
         if order.goal != "run" or order.spec is None:
@@ -297,12 +364,14 @@ class ResidentMember:
         options = options_of(order.spec, order.spec.shards[0], features)
         return Version(order.version, order.spec, options or NO_OPTIONS)
 
-    def _evict_tombstone(self) -> list[Effect]:
+    def _evict_tombstone(self, kept: CopyRow | None) -> list[Effect]:
         """Forget the oldest removed program if there is no room for another record."""
         if len(self.copies) < RECORDS_MAX:
             return []
         tombstones = (copy.row for copy in self.copies.values() if not copy.row.program)
-        oldest = min(tombstones, key=lambda row: row.stamp)
+        oldest = min(tombstones, key=lambda row: (row is kept, row.stamp))
+        if oldest is kept:
+            return []
         self._reports.remove(self.copies.pop((oldest.origin, oldest.name)))
         return [Persist(oldest.key, None)]
 
@@ -443,4 +512,7 @@ class ResidentMember:
                 return code
             if self._context.holds.absent(row.target.cids):
                 return copy.fetch_code or ResidentState.FETCHING
-        return copy.supervisor.state
+        state = copy.supervisor.state
+        is_taken_out = row.is_left_out and not row.is_stopped_locally
+        is_ended = state == ResidentState.STOPPED_LOCALLY
+        return ResidentState.STOPPED if is_taken_out and is_ended else state

@@ -107,6 +107,9 @@ class ResidentOrigin:
             view = node_view(self._context.router, node, member.report, age_ns)
             is_too_old = self._context.directory.is_too_old(node)
             state = "kind-not-allowed" if is_too_old else rollout.state_of(node)
+            view = dataclasses.replace(
+                view, is_held=rollout.is_held(node), is_left_out=node in row.left_out
+            )
             nodes.append(dataclasses.replace(view, state=state, is_canary=node in row.canaries))
         return ResidentView(
             name=name,
@@ -136,6 +139,8 @@ class ResidentOrigin:
         match request:
             case StartResident():
                 rollout.start(request, job_specs.decode(request.spec), now)
+            case StopResident() if request.nodes:
+                rollout.leave_out(request.nodes, now)
             case StopResident() if rollout.goal != "remove":
                 rollout.stop(now)
             case RemoveResident():
@@ -234,7 +239,9 @@ class ResidentOrigin:
             self._issue(rollout, now)
         elif rollout.order_for(node) != old_order:
             self.orders.add((rollout.name, node), now)
-        if report.state == ResidentState.REMOVED and not (member.chosen_at or member.owes_removal):
+        is_lost = member.is_taken_over and rollout.goal == "remove"
+        is_gone = is_lost or report.state == ResidentState.REMOVED
+        if is_gone and not (member.chosen_at or member.owes_removal):
             return [*effects, self._forget(rollout, node)]
         self._schedule(rollout.order_for(node), node, report, now)
         effects.append(member.persist())

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from meshd.core import Persist
 from meshd.core.residents import StartResident
 from meshd.core.rows import RowKind, RowPolicy, packed
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.jobspec import JobSpec
 from protocols.resident import Goal, ResidentOrder, ResidentReport, ResidentState
 from protocols.types import Cid, Instant, NodeId
@@ -33,6 +34,8 @@ class ProgramRow(msgspec.Struct, array_like=True):
     """The job that a user has stopped, which is only shown."""
     earlier: dict[int, list[Cid]] = {}
     """The blobs of the versions to which nodes may roll back, in case their copies are damaged."""
+    left_out: tuple[NodeId, ...] = ()
+    """The nodes that a user has taken out of the program. They keep their folders."""
 
 
 PROGRAM_ROW = RowKind("resident-program/", packed(ProgramRow), RowPolicy.DATA)
@@ -57,6 +60,12 @@ class NodeRow(msgspec.Struct, array_like=True):
     @property
     def key(self) -> str:
         return f"{NODE_ROW.prefix}{self.name}/{self.node}"
+
+    @property
+    def is_taken_over(self) -> bool:
+        """Whether the node obeys another origin, and no user has asked for it since."""
+        is_lost = self.report is not None and self.report.state == ResidentState.TAKEN_OVER
+        return is_lost and not self.chosen_at
 
     def persist(self) -> Persist:
         return Persist(self.key, msgpack.encode(self))
@@ -85,8 +94,9 @@ class Rollout:
 
     @property
     def members(self) -> list[NodeId]:
-        """The program's nodes, without those that only have a removed namesake."""
-        return [node for node, row in self.nodes.items() if row.chosen_at or not row.owes_removal]
+        """The program's nodes, without the excluded ones and those that only have a namesake."""
+        nodes = (node for node, row in self.nodes.items() if row.chosen_at or not row.owes_removal)
+        return [node for node in nodes if not self.is_excluded(node)]
 
     @property
     def cids(self) -> list[Cid]:
@@ -98,16 +108,28 @@ class Rollout:
     def persist(self) -> Persist:
         return Persist(PROGRAM_ROW.prefix + self.name, msgpack.encode(self.row))
 
+    def is_excluded(self, node: NodeId) -> bool:
+        """Return whether a node was taken out or taken over, so that only its name adds it."""
+        return node in self.row.left_out or (node in self.nodes and self.nodes[node].is_taken_over)
+
     def is_held(self, node: NodeId) -> bool:
         """Return whether a node must wait until the canaries have proven the latest version."""
-        return self.row.previous is not None and node not in self.row.canaries
+        is_waiting = self.row.previous is not None and node not in self.row.canaries
+        return is_waiting and not self.is_excluded(node)
 
     def order_for(self, node: NodeId) -> ResidentOrder:
         """Return a node's order. It starts a program only where a user has asked for that."""
         row = self.row
         member = self.nodes[node]
         if member.owes_removal:
+            if self.goal == "remove" and not member.is_taken_over:
+                return row.order  # It may carry a takeover that has not arrived yet.
             return ResidentOrder(self.name, row.removed_at, "remove", row.order.version)
+        if member.is_taken_over:
+            return ResidentOrder(self.name)
+        if node in row.left_out and self.goal == "run":
+            # A restored origin would adopt an order to stop for all of its nodes.
+            return replace(row.order, spec=None, is_left_out=True)
         order = row.previous if row.previous and self.is_held(node) else row.order
         may_start = order.spec is not None and 0 < member.chosen_at <= order.stamp
         return order if may_start or order.goal != "run" else ResidentOrder(self.name)
@@ -120,6 +142,12 @@ class Rollout:
             return ResidentState.REMOVING
         if report is None:
             return self._pending_state(node)
+        if member.is_taken_over:
+            return ResidentState.TAKEN_OVER
+        if node in self.row.left_out and report.state == ResidentState.MISSING:
+            return ResidentState.STOPPING  # Release 0.9.0 does not understand the order.
+        if self.is_held(node) and ResidentState.parse(report.state).is_down:
+            return report.state
         is_awaited = self.is_held(node) or self.order_for(node).stamp
         is_unaffected = self.goal == "run" and report.state == ResidentState.STOPPED_LOCALLY
         if report.stamp < self.row.order.stamp and is_awaited and not is_unaffected:
@@ -127,7 +155,7 @@ class Rollout:
         return ResidentState.STOPPED if report.state == ResidentState.REMOVED else report.state
 
     def _pending_state(self, node: NodeId) -> ResidentState:
-        if self.goal != "run":
+        if self.goal != "run" or node in self.row.left_out:
             return ResidentState.STOPPING
         return ResidentState.HELD if self.is_held(node) else ResidentState.ORDERED
 
@@ -139,6 +167,8 @@ class Rollout:
 
     def _has_rejected(self, node: NodeId) -> bool:
         """Return whether a node has rolled back, even if its earlier version is down too."""
+        if self.is_held(node):
+            return False
         report = self.nodes[node].report
         state = self.state_of(node)
         is_behind = report is not None and report.version < report.ordered
@@ -149,7 +179,14 @@ class Rollout:
         row = self.row
         version = row.order.version + self.is_new_version(spec) if request.updates else 1
         previous = (row.previous or row.order) if request.updates else ResidentOrder(self.name)
-        self._command(ResidentOrder(self.name, now, "run", version, spec))
+        takeover = row.order.takeover if request.updates else 0
+        self._command(ResidentOrder(self.name, now, "run", version, spec, takeover=takeover))
+        if request.takes_over:
+            row.order = replace(row.order, takeover=self._next_takeover())
+            for node in self.nodes.keys() & request.canaries:
+                self.nodes[node].chosen_at = 0  # What it has refused so far no longer counts.
+        returning = request.nodes if request.updates else row.left_out
+        row.left_out = tuple(node for node in row.left_out if node not in returning)
         row.previous = previous if request.canaries else None
         row.canaries = request.canaries
         row.on = tuple(dict.fromkeys((*row.on, *request.on))) if request.updates else request.on
@@ -157,13 +194,28 @@ class Rollout:
             member = self.nodes.setdefault(node, NodeRow(self.name, node))
             member.chosen_at = member.chosen_at or row.order.stamp
 
+    def _next_takeover(self) -> Instant:
+        """Return a stamp above every takeover that nodes have reported, whatever the clock says."""
+        reports = (member.report for member in self.nodes.values() if member.report)
+        latest = max([self.row.order.takeover, *(report.takeover for report in reports)])
+        return min(max(self.row.order.stamp, latest + 1), NANOSECONDS_MAX)
+
+    def leave_out(self, nodes: tuple[NodeId, ...], now: Instant) -> None:
+        """Take nodes out of the program, by repeating its order with a new stamp."""
+        row = self.row
+        self.is_commanded = True
+        row.left_out = tuple(dict.fromkeys((*row.left_out, *nodes)))
+        row.canaries = tuple(node for node in row.canaries if node not in nodes)
+        if self.goal == "run":
+            row.order = replace(row.order, stamp=max(now, row.order.stamp + 1))
+
     def stop(self, now: Instant) -> None:
         self.row.stopped_spec = self.row.order.spec or self.row.stopped_spec
-        self._command(ResidentOrder(self.name, now, "stop", self.row.order.version))
+        self._command(replace(self.row.order, stamp=now, goal="stop", spec=None))
 
     def remove(self, now: Instant) -> None:
         self.row.is_hidden = self.goal == "remove"
-        self._command(ResidentOrder(self.name, now, "remove", self.row.order.version))
+        self._command(replace(self.row.order, stamp=now, goal="remove", spec=None))
         self.row.removed_at = self.row.order.stamp
         for member in self.nodes.values():
             member.chosen_at = 0
@@ -191,18 +243,34 @@ class Rollout:
         """Record a node's report, and release the held nodes once all canaries have proven."""
         row = self.row
         member.report = report
+        if report.state == ResidentState.TAKEN_OVER:
+            member.owes_removal &= report.stamp < row.removed_at
+            if report.stamp >= member.chosen_at:
+                member.chosen_at = 0
+            return
         if ResidentState.parse(report.state).runs_proven_version:
             member.proven = report.version
         if report.goal is not None and report.stamp > row.order.stamp:
             self._on_forgotten_order(member, report)
+        if report.goal == self.goal == "run" and report.stamp == row.order.stamp:
+            self._adopt_exclusion(member.node, report)
         if report.stamp > row.removed_at or report.state == ResidentState.REMOVED:
             member.owes_removal &= report.stamp < row.removed_at
         elif report.goal is not None and row.removed_at:
             member.owes_removal = True
-        if row.previous and all(map(self._has_proven, row.canaries)):
+        if row.canaries and all(map(self._has_proven, row.canaries)):
             row.previous = None
         if row.earlier and all(map(self._has_proven, self.nodes)):
             row.earlier = {}
+
+    def _adopt_exclusion(self, node: NodeId, report: ResidentReport) -> None:
+        """Learn whether the present order takes a node out, which a restore may have hidden."""
+        state = ResidentState.parse(report.state)
+        left_out = self.row.left_out
+        if state == ResidentState.STOPPED and node not in left_out:
+            self.row.left_out = (*left_out, node)
+        elif state.runs_proven_version and node in left_out:
+            self.row.left_out = tuple(each for each in left_out if each != node)
 
     def _has_proven(self, node: NodeId) -> bool:
         return node in self.nodes and self.state_of(node) == ResidentState.RUNNING
@@ -221,4 +289,5 @@ class Rollout:
         elif member.chosen_at or not any(each.chosen_at for each in self.nodes.values()):
             goal: Goal = "run" if report.goal == "run" else "stop"
             row.stopped_spec = None
-            self._set_order(ResidentOrder(self.name, report.stamp, goal, report.ordered))
+            adopted = ResidentOrder(self.name, report.stamp, goal, report.ordered)
+            self._set_order(replace(adopted, takeover=row.order.takeover))

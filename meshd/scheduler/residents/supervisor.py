@@ -220,9 +220,7 @@ class Supervisor:
             self._restart_at = None
             if row.is_discarded:
                 self._effects += [DeleteResidentFolder(row.program)] if row.program else []
-                self.row = CopyRow(
-                    row.origin, row.name, row.stamp, row.goal, row.ordered, found=row.found
-                )
+                self.row = row.tombstone()
         effects = self._effects
         self._effects = []
         return effects
