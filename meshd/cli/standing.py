@@ -35,18 +35,18 @@ from meshd.cli.output import (
 )
 from meshd.cli.problems import describe_problem
 from meshd.client.connection import Client
-from meshd.client.standing import build_standing, follow_results, standing_path, start_standing
+from meshd.client.standing import (
+    ABSENCES,
+    build_standing,
+    follow_results,
+    standing_path,
+    start_standing,
+)
 from meshd.host.adapters.terminal import print_json, print_line, print_warning
 from protocols.errors import InputError
 
 LACK_OF_ROOM = ("store-full", "disk-full", "sink-full")
 """The codes with which the submitter cannot collect a node's results, because it is full itself."""
-
-ABSENCES = {
-    "holder-gone": "it has left or has been declared dead, so its results wait for its return",
-    "certificate-revoked": "its certificate was revoked, so its results cannot be collected",
-}
-"""The explanation of each code that a node cannot report itself."""
 
 STANDING_OPTION_OF_KEY = OPTION_OF_KEY | {
     "deadline_s": "--time-limit",
@@ -236,7 +236,8 @@ def follow(
     """List the results and failures of a standing job as they arrive.
 
     The command runs until the job has stopped on all nodes. With --out, it resumes at the first
-    result that has not been saved, even after a restart.
+    result that has not been saved, even after a restart. It warns of each node that has left, has
+    been declared dead or was revoked.
 
     Example: meshd standing follow sizes --out results
     """

@@ -27,6 +27,12 @@ from protocols.errors import InputError, MeshError
 DOWNLOAD_RETRIES = 3
 """Number of times that a follower asks again for a result that was damaged or had expired."""
 
+ABSENCES = {
+    "holder-gone": "it has left or has been declared dead, so its results wait for its return",
+    "certificate-revoked": "its certificate was revoked, so its results cannot be collected",
+}
+"""The explanation of each code that a node cannot report itself."""
+
 _REPAIRED = ("blob-damaged", "blob-missing")
 """The codes of a failed download after which the daemon repairs the result or gives it up."""
 
@@ -88,20 +94,18 @@ def follow_results(
     Args:
         after: The number of the last result to skip. By default, the last that was released.
         with_data: Whether each record gets the key "data", with its output or None.
-        warn: Called with a message when results have been deleted before they were read.
+        warn: Called with a message when results have been deleted before they were read, and once
+            for each absence of a node.
 
     Raises:
         InputError: "usage" if both `after` and `folder` are given.
     """
     if folder is not None and after is not None:
         raise InputError("usage", "results cannot be skipped while they are moved to a folder")
-    poll_s = client.machine.long_poll_s
+    pages = _ResultPages(client, name, warn)
     failures = 0
     while True:
-        query = {"after": None if after is None else str(after), "wait_s": str(poll_s)}
-        page = client.patient(poll_s).get(standing_path(name, "/results"), query)
-        if deleted := page.get("deleted"):
-            warn(f"the daemon has already deleted {deleted:,} of the results of {name}")
+        page = pages.fetch(after)
         for row in page["results"]:
             try:
                 _download(client, name, row, folder, with_data)
@@ -118,6 +122,39 @@ def follow_results(
             after = page.get("through", after)
             if page["ended"]:
                 return
+
+
+class _ResultPages:
+    """Long polls a standing job's results, and warns of deleted results and of absent nodes."""
+
+    def __init__(self, client: Client, name: str, warn: Callable[[str], None]) -> None:
+        self._client = client
+        self._name = name
+        self._warn = warn
+        self._query = {"wait_s": "0"}  # The first page names absent nodes at once.
+        self._absences: set[tuple[str, str]] = set()
+        """The id and the code of each absent node in the previous page."""
+
+    def fetch(self, after: int | None) -> dict[str, Any]:
+        """Return the `StandingResults` record that follows a cursor."""
+        poll_s = self._client.machine.long_poll_s
+        query = {**self._query, "after": None if after is None else str(after)}
+        page = self._client.patient(poll_s).get(standing_path(self._name, "/results"), query)
+        self._query["wait_s"] = str(poll_s)
+        if deleted := page.get("deleted"):
+            self._warn(f"the daemon has already deleted {deleted:,} of the results of {self._name}")
+        if "absent" in page:  # A daemon of release 0.9.0 has neither the key nor the parameter.
+            self._query["absent"] = str(len(page["absent"]))
+            self._warn_of_new_absences(page["absent"])
+        return dict(page)
+
+    def _warn_of_new_absences(self, absent: list[dict[str, str]]) -> None:
+        for node in absent:
+            code = node["code"]
+            if (node["node"], code) not in self._absences:
+                why = ABSENCES.get(code, "it cannot report")
+                self._warn(f"{node['node_name']}: {why} [{code}]")
+        self._absences = {(node["node"], node["code"]) for node in absent}
 
 
 def _download(

@@ -180,6 +180,30 @@ def test_logs_and_files_come_back(mesh: Simulation, tmp_path: Path) -> None:
     assert client.outputs(job, tmp_path)[0].read_text() == "0\n"
 
 
+def test_a_follower_names_a_dead_node_once_and_a_new_one_at_once(mesh: Simulation) -> None:
+    client = mesh.client("a")
+    client.start_standing("copy", Job(command=["cat"]), "in/*", ["b"])
+    mesh.run_for(5)
+    mesh.do({"do": "kill", "nodes": ["b"], "at": "20s", "for": "10m"})
+    warned = []
+
+    def follow(client):
+        return next(client.follow("copy", warn=warned.append))["data"]
+
+    followers = [mesh.spawn("a", follow)]
+    mesh.run_for("5m")
+    assert [text.startswith("b: it has left or has been declared dead") for text in warned] == [
+        True
+    ]
+    followers.append(mesh.spawn("a", follow))
+    mesh.run_for(1)
+    assert len(warned) == 2
+    mesh.run_for("10m")
+    mesh.client("b").publish("in/x", b"abc")
+    assert [follower.wait()["a"] for follower in followers] == [b"abc", b"abc"]
+    assert len(warned) == 2
+
+
 def test_published_outputs_feed_a_standing_job(mesh: Simulation) -> None:
     client = mesh.client("a")
     client.start_standing("upper", Job(command=["tr", "a-z", "A-Z"]), "made/**", ["b"])

@@ -97,6 +97,8 @@ class StandingResultsRequest(Request, frozen=True):
     """Number of the last result that the client has. By default, the last that it released."""
     wait_s: float = 0.0
     """Maximum time to wait for a result, from 0 to 170 seconds."""
+    absent: Annotated[int, Meta(ge=0)] | None = None
+    """Number of absent nodes in the previous page. If given, any other number ends the wait."""
 
 
 class StandingResult(msgspec.Struct):
@@ -134,6 +136,17 @@ class StandingResult(msgspec.Struct):
     """The version of the program that made the result; null if its node runs release 0.4.0."""
 
 
+class AbsentNode(msgspec.Struct):
+    """A node of a standing job from which no results can be expected at present."""
+
+    node: str
+    """The node's id."""
+    node_name: str
+    """The node's name."""
+    code: str
+    """`holder-gone` if it has left or has been declared dead, or `certificate-revoked`."""
+
+
 class StandingResults(msgspec.Struct):
     """A page of the results of a standing job, all of which are on this daemon's disk."""
 
@@ -145,6 +158,8 @@ class StandingResults(msgspec.Struct):
     """Number of results after the cursor that are left out, because they have been deleted."""
     through: int = 0
     """The cursor for the next request: the number of the last result that is listed or deleted."""
+    absent: list[AbsentNode] = []
+    """The nodes that have not stopped the job and cannot report, sorted by name."""
 
 
 class ReleaseResultsRequest(Request, frozen=True):
