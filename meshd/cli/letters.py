@@ -1,4 +1,4 @@
-"""The `meshd letter` commands, which send, receive and list letters.
+"""The `meshd letter` commands, which send, receive, list and delete letters.
 
 A letter is a store-and-forward message, which a daemon keeps on disk until it is delivered.
 """
@@ -15,7 +15,7 @@ import typer
 
 from meshd.base.units import parse_seconds
 from meshd.cli.connect import NodeName
-from meshd.cli.output import Columns, Home, Json, format_bytes, print_records
+from meshd.cli.output import Columns, Home, Json, format_bytes, print_outcome, print_records
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning
@@ -67,6 +67,14 @@ def send(
             "--wait/--no-wait", help="Wait until the destination node has stored the letter."
         ),
     ] = True,
+    urgent: Annotated[
+        bool,
+        typer.Option(
+            "--urgent",
+            help="Overtake ordinary letters, except earlier ones of the same stream. The letter "
+            "may have up to 4 KiB.",
+        ),
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -78,7 +86,8 @@ def send(
     Example: meshd letter send bob 'the pass is at 12:04'
     """
     seconds = parse_seconds(lifetime)
-    letter = Mesh(home).send(node, _body(text, file), port, stream, seconds, wait, print_warning)
+    body = _body(text, file)
+    letter = Mesh(home).send(node, body, port, stream, seconds, wait, print_warning, urgent=urgent)
     if json:
         print_json({"letter": letter, "state": "delivered" if wait else "sending"})
     elif wait:
@@ -170,7 +179,7 @@ def ls(home: Home = None, json: Json = False) -> None:
         "LETTER": "letter",
         "TO": "name",
         "PORT": "port",
-        "SIZE": lambda row: format_bytes(row["bytes"]),
+        "SIZE": lambda row: format_bytes(row["bytes"]) + ", urgent" * row.get("urgent", False),
         "TRIES": "tries",
         "EXPIRES": "expires_at",
         "REFUSED": lambda row: row.get("refused") or None,
@@ -179,3 +188,25 @@ def ls(home: Home = None, json: Json = False) -> None:
     if not json:
         for obstacle in dict.fromkeys(row["obstacle"] for row in rows if row.get("obstacle")):
             print_warning(obstacle)
+
+
+def rm(
+    number: Annotated[
+        int,
+        typer.Argument(
+            min=1,
+            help="Number of the letter in this node's mailbox, as `meshd resident show` gives it.",
+        ),
+    ],
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Delete a received letter, such as one on which a program keeps failing.
+
+    On another node, run this command with `meshd resident exec`. An outgoing letter cannot be
+    withdrawn.
+
+    Example: meshd letter rm 7
+    """
+    Mesh(home).remove_letter(number)
+    print_outcome({"taken": number}, f"letter {number} is deleted", json)

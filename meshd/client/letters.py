@@ -54,6 +54,8 @@ class LetterCalls:
         lifetime_s: float = 3_600.0,
         wait: bool = True,
         warn: Callable[[str], None] = _log.warning,
+        *,
+        urgent: bool = False,
     ) -> str:
         """Send a letter (a durable message) to a node and return the letter's id.
 
@@ -71,25 +73,27 @@ class LetterCalls:
             warn: Called with a message if the letter will expire before its predicted arrival.
                 During the wait, it is also called if the receiver temporarily refuses the letter,
                 or if no route leads there. Logs a warning by default.
+            urgent: Whether the letter overtakes ordinary ones, except earlier ones of its stream.
 
         Raises:
             NotFound: "unknown-node" if no such node is known.
             InputError: "ambiguous-node" if several nodes match, "letter-too-large" if `body`
-                exceeds 191 KiB, or "bad-request" if `port`, `stream` or `lifetime_s` is invalid.
+                exceeds 191 KiB, "urgent-too-large" if an urgent one exceeds 4 KiB, or
+                "bad-request" if `port`, `stream` or `lifetime_s` is invalid.
             MeshError: "expired" if the lifetime ends during the wait, "letters-full" if the outbox
-                is full, or "disk-full" or "store-locked" if the letter cannot be stored.
+                is full, "urgent-full" if 16 urgent letters are undelivered, or "disk-full" or
+                "store-locked" if the letter cannot be stored.
         """
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
         query["wait_s"] = str(FIRST_POLL_S if wait else 0.0)
+        query |= {"urgent": "true"} if urgent else {}  # A daemon of 0.9.0 refuses the parameter.
         answer = self._client.post_bytes("/v1/letters", query, _encoded(body))
         if warning := answer.get("warning"):
             warn(warning)
         refusal = ""
         if wait:
             answer, refusal = await_receipt(self._client, answer, node, port, warn)
-        if answer["state"] not in ("sending", "delivered"):
-            message = f"the letter to {node} was not delivered within {lifetime_s:g} s"
-            raise MeshError(answer["state"], f"{message}: {refusal}" if refusal else message)
+        _check_delivery(answer["state"], node, lifetime_s, refusal)
         return str(answer["letter"])
 
     def letter(self, id: str, wait_s: float = 0.0) -> dict[str, Any]:
@@ -186,7 +190,31 @@ class LetterCalls:
         Raises:
             NotFound: "unknown-letter" if the letter has already been acknowledged.
         """
-        self._client.post(f"/v1/mail/{letter.number}/taken")
+        self.remove_letter(letter.number)
+
+    def remove_letter(self, number: int) -> None:
+        """Delete a received letter from this node's mailbox without reading it.
+
+        Args:
+            number: The letter's number in the mailbox, as `Letter.number` or the report of a
+                failing resident program gives it.
+
+        Raises:
+            InputError: "bad-request" if `number` is not a whole number from 0 on.
+            NotFound: "unknown-letter" if the mailbox has no letter with this number.
+        """
+        if not str(number).isdecimal():
+            raise InputError(
+                "bad-request", f"{number!r} is not the number of a letter in a mailbox"
+            )
+        self._client.post(f"/v1/mail/{number}/taken")
+
+
+def _check_delivery(state: str, node: str, lifetime_s: float, refusal: str) -> None:
+    """Raise a `MeshError` whose code is a sent letter's state, if that state is a failure."""
+    if state not in ("sending", "delivered"):
+        message = f"the letter to {node} was not delivered within {lifetime_s:g} s"
+        raise MeshError(state, f"{message}: {refusal}" if refusal else message)
 
 
 def _encoded(body: bytes | str) -> bytes:

@@ -34,6 +34,18 @@ def test_a_letter_goes_over_a_relay_and_is_read_once(mesh: Homes) -> None:
 
 
 @pytest.mark.long
+def test_an_urgent_letter_arrives_and_is_removed_only_once(mesh: Homes) -> None:
+    options = ("--port", "alert", "--urgent")
+    large = meshd("letter", "send", "carol", "x" * 4_097, *options, home=mesh["alice"])
+    assert_refused(large, 2, "urgent-too-large")
+    assert meshd("letter", "send", "carol", "a ship", *options, home=mesh["alice"]).code == 0
+    (letter,) = Mesh(mesh["carol"]).read("alert")
+    remove = ("letter", "rm", str(letter.number), "--json")
+    assert meshd(*remove, home=mesh["carol"]).json == {"taken": letter.number}
+    assert_refused(meshd(*remove[:-1], home=mesh["carol"]), 4, "unknown-letter")
+
+
+@pytest.mark.long
 def test_a_file_arrives_as_it_is(mesh: Homes, tmp_path: Path) -> None:
     file = tmp_path / "image.raw"
     file.write_bytes(os.urandom(150_000))

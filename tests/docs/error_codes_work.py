@@ -407,9 +407,18 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The letter exceeds the size limit.",
             "Store the data as a blob and send its CID.",
         ),
+        "urgent-full": (
+            "The maximum number of urgent letters is waiting for delivery.",
+            "Retry later, or send an ordinary letter.",
+        ),
+        "urgent-too-large": (
+            "The letter exceeds the size limit of urgent letters.",
+            "Send a short urgent letter, and the rest in an ordinary one.",
+        ),
         "unknown-letter": (
             "The letter does not exist here, or has already been acknowledged.",
-            "List undelivered letters with `meshd letter ls`.",
+            "List undelivered letters with `meshd letter ls`. `meshd letter rm` takes a number in "
+            "the mailbox of the node on which it runs.",
         ),
         "port-full": (
             "The receiver has too many unread letters at that port.",

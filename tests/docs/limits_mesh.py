@@ -53,6 +53,18 @@ PACKETS = (
         "bad-function",
     ),
     Limit("body of one letter", "protocols:LETTER_BYTES_MAX", "bytes", "letter-too-large"),
+    Limit(
+        "body of an urgent letter",
+        "meshd.network.letters:URGENT_BYTES_MAX",
+        "bytes",
+        "urgent-too-large",
+    ),
+    Limit(
+        "undelivered urgent letters of one sender",
+        "meshd.network.letters:URGENT_LETTERS_MAX",
+        "",
+        "urgent-full",
+    ),
     Limit("lifetime of a letter", "meshd.daemon:LIFETIME_MAX_S", "s", "bad-request"),
     Limit(
         "unread letters from one sender at one port",

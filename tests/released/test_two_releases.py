@@ -89,6 +89,18 @@ def test_a_mesh_is_upgraded_node_by_node_and_back_while_it_works(mesh: MixedMesh
     assert sorted(letters) == list(jobs.items())
 
 
+def test_an_urgent_letter_crosses_a_relay_and_reaches_a_receiver_of_the_last_release(
+    mesh: MixedMesh,
+) -> None:
+    for name in ("sender", "relay", "receiver"):
+        mesh.start(name, released=name != "sender")
+    for name in ("sender", "receiver"):
+        mesh.client(name).post("/v1/connect", address=mesh.address("relay"))
+    until(partial(reaches_all, mesh, "sender"), 60)
+    mesh["sender"].send("receiver", b"a ship", lifetime_s=60, urgent=True)
+    assert [letter.body for letter in mesh["receiver"].read()] == [b"a ship"]
+
+
 def test_each_release_runs_the_jobs_services_and_residents_of_the_other(mesh: MixedMesh) -> None:
     move(mesh, "a", released=True)
     move(mesh, "bc", released=False)

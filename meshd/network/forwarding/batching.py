@@ -286,6 +286,8 @@ class PayloadBatcher:
         hops = tuple([hop.node for hop in packet.hops])
         arrived = tuple([hop.arrived_at for hop in packet.hops])
         journey = (packet.sent_at, hops, arrived, packet.haul.behind_ns if packet.haul else 0)
+        is_urgent = packet.durable and packet.priority is Priority.CONTROL
         return [
-            PayloadArrived(part.packet, source, part.port, part.payload, *journey) for part in parts
+            PayloadArrived(part.packet, source, part.port, part.payload, *journey, is_urgent)
+            for part in parts
         ]

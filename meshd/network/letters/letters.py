@@ -26,7 +26,7 @@ from meshd.network.letters.receipts import ReceiptSender
 from meshd.routing.router import Router
 from protocols.errors import ProtocolError
 from protocols.letter import Letter, Receipt
-from protocols.types import Instant, NodeId
+from protocols.types import Instant, NodeId, PacketId
 
 
 class Letters:
@@ -96,15 +96,29 @@ class Letters:
             code, effects = self.mailbox.receive(arrived.source, message, now, ahead_ns)
         is_new = code == "ok" and any(isinstance(effect, LetterArrived) for effect in effects)
         if is_new or not code:
-            return self._with_receipts(effects, now)
-        return [*effects, self._receipts.send(arrived.source, message.id, code, now)]
+            return self._with_receipts(effects, now, message.id if arrived.is_urgent else None)
+        receipt = self._receipts.send(
+            arrived.source, message.id, code, now, is_urgent=arrived.is_urgent
+        )
+        return [*effects, receipt]
 
-    def _with_receipts(self, effects: list[Effect], now: Instant) -> list[Effect]:
-        """Return the mailbox's effects, and a receipt for each letter that they make readable."""
+    def _with_receipts(
+        self, effects: list[Effect], now: Instant, urgent: PacketId | None = None
+    ) -> list[Effect]:
+        """Return the mailbox's effects, and a receipt for each letter that they make readable.
+
+        Args:
+            urgent: The id of an urgent letter that has just arrived, whose receipt is urgent too.
+        """
         receipts: list[Effect] = []
         for effect in effects:
             if isinstance(effect, LetterArrived):
                 stored = self.mailbox.find(effect.number)
                 assert stored is not None
-                receipts.append(self._receipts.send(stored.source, stored.letter.id, "ok", now))
+                letter = stored.letter.id
+                receipts.append(
+                    self._receipts.send(
+                        stored.source, letter, "ok", now, is_urgent=letter == urgent
+                    )
+                )
         return effects + receipts

@@ -33,10 +33,17 @@ from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
 from protocols.letter import STREAM_PASSED, Letter, Receipt
 from protocols.packet_labels import PacketLabel
+from protocols.priority import Priority
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
 
 LETTER_PORT = "letter"
 """Packet port that carries letters and their receipts."""
+
+URGENT_BYTES_MAX = 4 << 10
+"""Maximum size of an urgent letter's body, which must not hold up the control traffic behind it."""
+
+URGENT_LETTERS_MAX = 16
+"""Maximum number of undelivered urgent letters in an outbox, over all destinations."""
 
 SETTLED_MAX = 8_192
 """Number of finished letters whose outcome is remembered for status queries."""
@@ -87,6 +94,12 @@ class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
     letter: Letter
     ahead_ns: Duration = 0
     """How far mission time was ahead of the steady clock when the letter was posted."""
+    is_urgent: bool = False
+    """Whether the letter travels as control traffic. Release 0.9.0 ignores this field."""
+
+    def queues_behind(self, other: PostedLetter) -> bool:
+        """Return whether another letter, if it is sent first, delays this one."""
+        return self.destination == other.destination and (other.is_urgent or not self.is_urgent)
 
 
 LETTER_ROW = RowKind("letter/", packed(PostedLetter), RowPolicy.REWRITTEN)
@@ -190,7 +203,8 @@ class LetterOutbox:
         """Persist a new outgoing letter and start sending it.
 
         A letter that cannot be accepted fails immediately with a `LetterSettled` whose code is
-        "letter-too-large", "duplicate-id", "stream-unsafe" or "letters-full".
+        "letter-too-large", "duplicate-id", "stream-unsafe", "letters-full", "urgent-too-large" or
+        "urgent-full".
         """
         refusal = self._rejection(event, now)
         if refusal:
@@ -201,7 +215,9 @@ class LetterOutbox:
             numbering = self._numbering
             rows += numbering.advance(now)
             letter = msgspec.structs.replace(letter, number=numbering.count, epoch=numbering.epoch)
-        posted = PostedLetter(event.destination, letter, self._router.steady.ahead_ns)
+        posted = PostedLetter(
+            event.destination, letter, self._router.steady.ahead_ns, event.is_urgent
+        )
         rows.append(Persist(LETTER_ROW.prefix + letter.id, msgspec.msgpack.encode(posted)))
         self._sending[letter.id] = LetterInTransit(posted, None, now)
         self._quotas.add(event.destination, letter)
@@ -210,6 +226,8 @@ class LetterOutbox:
         return [*rows, LetterKept(letter.id), *self._send(self._sending[letter.id], now)]
 
     def _rejection(self, event: LetterPosted, now: Instant) -> str:
+        if event.is_urgent and len(event.body) > URGENT_BYTES_MAX:
+            return "urgent-too-large"
         if len(event.body) > LETTER_BYTES_MAX:
             return "letter-too-large"
         if event.letter in self._sending:
@@ -217,6 +235,10 @@ class LetterOutbox:
         may_repeat = event.stream and self._numbering.may_repeat(now)
         if may_repeat and self._router.directory.is_too_old(event.destination):
             return "stream-unsafe"
+        if event.is_urgent:
+            urgent_count = sum(each.posted.is_urgent for each in self._sending.values())
+            if urgent_count >= URGENT_LETTERS_MAX:
+                return "urgent-full"
         full = self._quotas.refusal(event.destination, event.port, len(event.body))
         return "letters-full" if full else ""
 
@@ -256,7 +278,7 @@ class LetterOutbox:
             if sending is delivered:
                 return
             letter = sending.posted.letter
-            is_behind = sending.posted.destination == delivered.posted.destination
+            is_behind = sending.posted.queues_behind(delivered.posted)
             if is_behind and sending.packet is not None and sending.wake_at < now + wait_ns // 2:
                 wake_at = max(sending.wake_at, min(now + wait_ns, self._ends_at(sending.posted)))
                 self._sending[letter.id] = replace(sending, wake_at=wake_at)
@@ -274,21 +296,26 @@ class LetterOutbox:
     def on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward the lost and the sleeping letters whose routes have improved."""
         queued_bytes = Counter[NodeId]()
+        urgent_bytes = Counter[NodeId]()
         for letter, sending in self._sending.items():
             node = sending.posted.destination
-            queued_bytes[node] += len(sending.posted.letter.body) + LETTER_OVERHEAD_BYTES
+            size = len(sending.posted.letter.body) + LETTER_OVERHEAD_BYTES
+            queued_bytes[node] += size
+            if sending.posted.is_urgent:
+                urgent_bytes[node] += size
             if sending.lost and not self._waits_for_contact(node, now):
                 wake_at = min(sending.wake_at, now + self._pace.stretch(ROUTE_BACK_NS))
                 self._sending[letter] = replace(sending, wake_at=wake_at, lost=False)
             elif now < sending.sleeps_until:
-                self._shorten_sleep(sending, queued_bytes[node], now)
+                ahead_bytes = urgent_bytes if sending.posted.is_urgent else queued_bytes
+                self._shorten_sleep(sending, ahead_bytes[node], now)
         return []
 
     def _shorten_sleep(self, sending: LetterInTransit, queued_bytes: int, now: Instant) -> None:
         """Wake a sleeping letter if it has a route now, or in time for an earlier contact.
 
         Args:
-            queued_bytes: The size of this letter and of the earlier ones to the same node.
+            queued_bytes: The size of this letter and of the earlier ones that delay it.
         """
         trip_ns = self._trip_ns(sending.posted.destination, now)
         if trip_ns is None or now + trip_ns - CONTACT_LEAD_NS >= sending.sleeps_until:
@@ -316,7 +343,8 @@ class LetterOutbox:
 
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        for sending in [other for other in self._sending.values() if other.wake_at <= now]:
+        due = [sending for sending in self._sending.values() if sending.wake_at <= now]
+        for sending in sorted(due, key=lambda each: not each.posted.is_urgent):
             posted = sending.posted
             if sending.receipt_due > now and (
                 (sending.sending_ns and self._is_thin(posted.destination, now))
@@ -380,14 +408,24 @@ class LetterOutbox:
         trip_ns = self._trip_ns(destination, now) if TRANSFER.is_gap(there - now) else 0
         self._sending[letter.id] = self._with_next_review(sent, trip_ns, now)
         self._letter_of_packet[packet] = letter.id
-        payload = protocols.LETTER.encode(self._with_order(sending.posted))
-        lifetime_ns = expires_at - now
-        return [
-            PayloadOffered(packet, destination, LETTER_PORT, payload, lifetime_ns, durable=True)
-        ]
+        return [self._offer(packet, sending.posted, expires_at - now)]
+
+    def _offer(
+        self, packet: PacketId, posted: PostedLetter, lifetime_ns: Duration
+    ) -> PayloadOffered:
+        """Return the effect that sends one copy of a letter."""
+        return PayloadOffered(
+            packet=packet,
+            destination=posted.destination,
+            port=LETTER_PORT,
+            payload=protocols.LETTER.encode(self._with_order(posted)),
+            lifetime_ns=lifetime_ns,
+            durable=True,
+            priority=Priority.CONTROL if posted.is_urgent else Priority.INTERACTIVE,
+        )
 
     def _sending_ns(self, posted: PostedLetter, now: Instant) -> Duration:
-        """Return the time that thin links need for all letters to a node, and for their receipts.
+        """Return the time that thin links need for a letter's whole queue, and for its receipts.
 
         The result is 0 if the route is fast in both directions.
         """
@@ -395,7 +433,7 @@ class LetterOutbox:
         if not self._is_thin(node, now):
             return 0
         letters = (each.posted for each in self._sending.values())
-        sizes = [len(each.letter.body) for each in letters if each.destination == node]
+        sizes = [len(each.letter.body) for each in letters if posted.queues_behind(each)]
         headers_bytes = len(sizes) * LETTER_OVERHEAD_BYTES
         there_ns = transmission_ns(sum(sizes) + headers_bytes, self._rates.to_bps(node, now))
         return there_ns + transmission_ns(headers_bytes, self._rates.from_bps(node, now))

@@ -18,6 +18,7 @@ from meshd.routing.tolerances import TRANSFER
 from protocols.forward import PacketIds
 from protocols.letter import Receipt
 from protocols.packet_labels import PacketLabel
+from protocols.priority import Priority
 from protocols.types import SECOND, Instant, NodeId, PacketId
 
 RECEIPT_LIFETIME_NS = 300 * SECOND
@@ -38,6 +39,7 @@ class _Delivery(NamedTuple):
 
     sender: NodeId
     letter: PacketId
+    is_urgent: bool
 
 
 class ReceiptSender:
@@ -51,17 +53,24 @@ class ReceiptSender:
         """The delivery that each recent packet confirms."""
         self._waiting: OrderedDict[_Delivery, None] = OrderedDict()
 
-    def send(self, sender: NodeId, letter: PacketId, code: str, now: Instant) -> PayloadOffered:
-        """Return the effect that sends a receipt. A refusal is sent once, since it may not last."""
+    def send(
+        self, sender: NodeId, letter: PacketId, code: str, now: Instant, *, is_urgent: bool = False
+    ) -> PayloadOffered:
+        """Return the effect that sends a receipt. A refusal is sent once, since it may not last.
+
+        Args:
+            is_urgent: Whether the receipt overtakes the letters that wait in its direction.
+        """
         packet = self._ids.next(now)
         if code == "ok":
-            self._sent[packet] = delivery = _Delivery(sender, letter)
+            self._sent[packet] = delivery = _Delivery(sender, letter, is_urgent)
             self._waiting.pop(delivery, None)
             if len(self._sent) > RECEIPTS_MAX:
                 self._sent.popitem(last=False)
         payload = protocols.LETTER.encode(Receipt(letter, code))
         lifetime_ns = self._router.pace.stretch(RECEIPT_LIFETIME_NS)
-        return PayloadOffered(packet, sender, LETTER_PORT, payload, lifetime_ns)
+        priority = Priority.CONTROL if is_urgent else Priority.INTERACTIVE
+        return PayloadOffered(packet, sender, LETTER_PORT, payload, lifetime_ns, priority=priority)
 
     def on_packet_lost(self, lost: PayloadLost) -> None:
         """Keep a receipt for the next change of routes, if its packet was lost for want of one."""
@@ -81,4 +90,7 @@ class ReceiptSender:
             for each in self._waiting
             if each.sender in delays_ns and not TRANSFER.is_gap(delays_ns[each.sender])
         ]
-        return [self.send(each.sender, each.letter, "ok", now) for each in reachable]
+        return [
+            self.send(each.sender, each.letter, "ok", now, is_urgent=each.is_urgent)
+            for each in reachable
+        ]

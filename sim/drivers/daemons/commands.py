@@ -88,6 +88,7 @@ class SendLetter(Command[bool], frozen=True):
     stream: str
     size_bytes: int
     lifetime_ns: Duration
+    is_urgent: bool
 
 
 class UploadJob(Command[JobSpec], frozen=True):

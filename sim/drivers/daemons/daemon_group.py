@@ -299,9 +299,8 @@ class LocalDaemonGroup:
         if daemon is None:
             return False
         body = bytes(command.size_bytes)
-        stream = command.stream
-        lifetime = command.lifetime_ns
-        posted = LetterPosted(command.letter, command.destination, INBOX, body, lifetime, stream)
+        options = (command.lifetime_ns, command.stream, command.is_urgent)
+        posted = LetterPosted(command.letter, command.destination, INBOX, body, *options)
         daemon.driver.post(posted)
         return True
 

@@ -370,7 +370,7 @@ class DaemonMesh(ABC):
         letter = self._ids[source].next(self.now)
         posted = LetterOutcome(letter, source, action.destination, action.stream, self.now)
         self.recorder.letters[letter] = posted
-        what = (action.stream, action.size_bytes, parse_duration(action.lifetime))
+        what = (action.stream, action.size_bytes, parse_duration(action.lifetime), action.urgent)
         if not await self._group_of(source).execute(SendLetter(letter, source, there, *what)):
             posted.state = "source-down"
         return letter

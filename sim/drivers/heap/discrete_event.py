@@ -359,9 +359,8 @@ class NodeMesh:
     def _post(self, action: Post) -> str:
         body = bytes(action.size_bytes)
         lifetime = parse_duration(action.lifetime)
-        return post_letter(
-            self.world, action.source, action.destination, body, action.stream, lifetime
-        )
+        ends = action.source, action.destination
+        return post_letter(self.world, *ends, body, action.stream, lifetime, action.urgent)
 
     def _publish_sky(self, action: PublishSky) -> None:
         world = self.world

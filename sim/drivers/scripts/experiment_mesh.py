@@ -421,6 +421,7 @@ class ExperimentMesh(MeshObserver):
         *,
         stream: str = "",
         lifetime: TimeSpan = "1h",
+        urgent: bool = False,
     ) -> str:
         """Post a letter, which is kept on disk and retransmitted until it arrives or expires.
 
@@ -430,6 +431,7 @@ class ExperimentMesh(MeshObserver):
             size_bytes: Size of the body.
             stream: Name of a stream whose letters are delivered in order; "" for no ordering.
             lifetime: Time after which the letter expires.
+            urgent: Whether the letter overtakes ordinary ones. It may then have up to 4 KiB.
 
         Returns:
             The letter's id, to be passed to `letter`.
@@ -437,7 +439,7 @@ class ExperimentMesh(MeshObserver):
         Raises:
             ScenarioError: If a name matches no node, or the size or lifetime is invalid.
         """
-        keys = {"size_bytes": size_bytes, "stream": stream, "lifetime": lifetime}
+        keys = {"size_bytes": size_bytes, "stream": stream, "lifetime": lifetime, "urgent": urgent}
         return await self.do("post", source=source, to=destination, **keys)
 
     async def transfer(

@@ -73,6 +73,8 @@ class Post(TimedAction, frozen=True, kw_only=True, tag="post"):
     """Name of the stream whose letters are delivered in order; empty for no ordering."""
     lifetime: str = "1h"
     """Time after which a letter expires if it has not arrived."""
+    urgent: bool = False
+    """Whether the letter overtakes ordinary ones. Its payload may then have up to 4 KiB."""
 
 
 class Submit(PlacedAction, frozen=True, kw_only=True, tag="submit"):

@@ -148,6 +148,18 @@ async def test_a_node_describes_itself_and_its_links(a, name, folder):
     assert all("event" in row for row in await a.events())
 
 
+@covers("remove_letter")
+async def test_a_letter_is_removed_by_its_number_only_once(a, name, folder):
+    await a.send("b", b"one", port="echo", stream=name, urgent=True)
+    (letter,) = await a.read(name, wait_s=170)
+    await a.remove_letter(letter.number)
+    assert await a.read(name) == []
+    for number, code in ((letter.number, "unknown-letter"), (-1, "bad-request")):
+        with pytest.raises(MeshError) as refusal:
+            await a.remove_letter(number)
+        assert refusal.value.code == code
+
+
 @covers("send", "read", "take", "receive")
 async def test_letters_carry_their_bytes(a, name, folder):
     await a.send("b", b"\x00one\xff", port="echo", stream=name)

@@ -23,6 +23,10 @@ class SendLetterRequest(Request, frozen=True):
     """Time after which an undelivered letter expires; at most 7 days."""
     wait_s: float = 0.0
     """Maximum time that the response waits for the delivery receipt, from 0 to 170 seconds."""
+    urgent: bool = False
+    """Whether the letter overtakes ordinary letters, except earlier ones of its stream. It may have
+    up to 4 KiB, and a node may have 16 undelivered ones.
+    """
 
 
 class WaitRequest(Request, frozen=True):
@@ -86,6 +90,8 @@ class PendingLetter(msgspec.Struct):
     """Why the letter cannot travel at present, as a sentence; empty if it is on its way or waits
     for a planned contact.
     """
+    urgent: bool = False
+    """Whether the letter overtakes ordinary letters."""
 
 
 class NextLetterRequest(Request, frozen=True):
