@@ -14,6 +14,7 @@ from msgspec import Meta
 
 from protocols.bounds import Code, Count, Nanoseconds
 from protocols.jobspec import JobSpec
+from protocols.resident_metrics import ResidentMetrics
 
 RESIDENT_PORT = "node.resident"
 """The packet port of all messages about resident programs."""
@@ -168,6 +169,8 @@ class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing
     log: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] = ""
     takeover: Nanoseconds = 0
     """The stamp of the takeover that has won if the state is `taken-over`, and otherwise 0."""
+    metrics: ResidentMetrics = {}
+    """The numbers that the running process has set. They end with that process."""
 
 
 class ResidentReportSeen(msgspec.Struct, frozen=True, array_like=True, tag="residing-seen"):

@@ -1,4 +1,4 @@
-"""The `meshd top` command, a live full-screen view of nodes, links and jobs."""
+"""The `meshd top` command, a live full-screen view of nodes, links, jobs and programs."""
 
 from __future__ import annotations
 
@@ -20,11 +20,14 @@ from meshd.cli.output import (
     table_lines,
     tabulate,
 )
+from meshd.cli.problems import format_age
+from meshd.cli.resident_metrics import format_metrics
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import full_screen, print_json, print_line
 from protocols.errors import MeshError
+from protocols.resident import ResidentState
 
-PARTS = ("status", "nodes", "peers", "jobs")
+PARTS = ("status", "nodes", "peers", "jobs", "residents")
 """API resources under `/v1/` that are fetched for each refresh of the screen."""
 
 
@@ -48,10 +51,10 @@ def top(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Show a live view of nodes, links and jobs.
+    """Show a live view of nodes, links, jobs and resident programs with their metrics.
 
-    Failing, drained and busy nodes, missing links and running jobs are listed first. Press q or
-    Ctrl-C to quit.
+    Failing, drained and busy nodes, missing links, running jobs and failing programs are listed
+    first. Press q or Ctrl-C to quit.
 
     Example: meshd top
     """
@@ -60,6 +63,10 @@ def top(
     def snapshot() -> dict[str, Any]:
         return {part: client.get(f"/v1/{part}") for part in PARTS}
 
+    def fitted_screen() -> list[str]:
+        size = shutil.get_terminal_size()
+        return screen(now, before, size.lines, size.columns)
+
     now = before = snapshot()
     if json:
         print_json(now)
@@ -67,23 +74,26 @@ def top(
         print_line(*screen(now, before, sys.maxsize))
     else:
         with suppress(KeyboardInterrupt), full_screen() as show:
-            lines = screen(now, before, shutil.get_terminal_size().lines)
+            lines = fitted_screen()
             while show(lines, interval) != "q":
                 try:
                     before = now
                     now = snapshot()
-                    lines = screen(now, before, shutil.get_terminal_size().lines)
+                    lines = fitted_screen()
                 except MeshError as error:  # The daemon may be restarting.
                     lines = [f"meshd: {error.message}", "retrying; press q to quit"]
 
 
-def screen(now: dict[str, Any], before: dict[str, Any], height: int) -> list[str]:
+def screen(
+    now: dict[str, Any], before: dict[str, Any], height: int, width: int = sys.maxsize
+) -> list[str]:
     """Return the lines of one screen, shortening the longest table until everything fits.
 
     Args:
         now: The current API responses, keyed by the names in `PARTS`.
         before: The previous responses, from which traffic rates are computed.
         height: The number of lines available.
+        width: The number of columns available, which limits the metrics that are shown.
     """
     status = now["status"]
     members = ", ".join(
@@ -95,6 +105,8 @@ def screen(now: dict[str, Any], before: dict[str, Any], height: int) -> list[str
     lines = [f"{name}  {status['mission_time'][:19]}Z  nodes: {members}"]
     lines += [f"warning: {problem['message']}" for problem in status.get("problems", ())[:2]]
     tables = [_nodes(now["nodes"]), _links(now, before), _jobs(now["jobs"])]
+    if now["residents"]:
+        tables.append(_residents(now["residents"], width))
     room = [min(len(table), height) for table in tables]
     while len(lines) + len(tables) + sum(room) > height and max(room) > 3:
         room[room.index(max(room))] -= 1
@@ -162,3 +174,36 @@ def _jobs(jobs: list[dict[str, Any]]) -> list[str]:
     }
     running_first = sorted(jobs, key=lambda job: job["status"] != "running")
     return table_lines(*tabulate(running_first, columns))
+
+
+def _residents(programs: list[dict[str, Any]], width: int) -> list[str]:
+    """Return the table with a row for each node of each resident program."""
+
+    def urgency(row: dict[str, Any]) -> tuple[bool, bool]:
+        state = ResidentState.parse(row["code"] or row["state"])
+        return not (state.is_failing or state == ResidentState.OTHER), state.is_stopped
+
+    columns: Columns = {
+        "PROGRAM": "program",
+        "NODE": "node_name",
+        "STATE": lambda row: row["code"] or row["state"],
+        "VERSION": "version",
+        "REPORTED": lambda row: None if row["age_s"] is None else f"{format_age(row['age_s'])} ago",
+    }
+    rows = [node | {"program": each["name"]} for each in programs for node in each["nodes"]]
+    rows.sort(key=urgency)
+    lines = table_lines(*tabulate(rows, columns))
+    indent = max(map(len, lines)) + 2
+    metrics = [_fit(format_metrics(row.get("metrics", {})), width - indent) for row in rows]
+    cells = ["METRICS", *metrics]
+    return [line.ljust(indent) + cell for line, cell in zip(lines, cells, strict=True)]
+
+
+def _fit(words: list[str], width: int) -> str:
+    """Join as many words as fit, and count the rest. A number that is cut off would be wrong."""
+    text = " ".join(words) or "-"
+    shown = len(words)
+    while shown and len(text) > width:
+        shown -= 1
+        text = " ".join([*words[:shown], f"+{len(words) - shown} more"])
+    return text

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import msgspec
 
@@ -79,6 +79,8 @@ class ResidentHeartbeat:
     """A program's sign of life, which resets its watchdog."""
 
     run: str
+    metrics: tuple[tuple[str, float], ...] = ()
+    """The names and values of the metrics that it sets. Its other metrics keep their values."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,6 +166,8 @@ class ResidentNodeView:
     is_held: bool = False
     """Whether the node waits for the canaries, even if `state` shows that it fails."""
     is_left_out: bool = False
+    metrics: dict[str, float] = field(default_factory=dict)
+    """The numbers that the process which ran at the time of the report had set."""
 
 
 @dataclass(frozen=True, slots=True)

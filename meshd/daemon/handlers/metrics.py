@@ -21,6 +21,7 @@ from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.link_totals import LinkTotals
 from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
+from meshd.daemon.handlers.resident_gauges import resident_gauges
 from meshd.daemon.health import GROUPS_MAX, rarest_problems
 from meshd.daemon.pass_log import PassLog
 from meshd.daemon.sky_health import expiring_orbits
@@ -81,6 +82,8 @@ class MetricsCollector(Collector):
         yield from self._packets()
         yield from self._work()
         yield from self._power()
+        programs = self._context.node.residents.views(self._context.clock.now())
+        yield from resident_gauges(programs, self._context.names.name_of)
         for application in self._applications.all:
             yield from application.metrics()
 

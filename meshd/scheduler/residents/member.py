@@ -29,6 +29,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.residents import RemoveResident, ResidentView, StopResident
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
@@ -67,7 +68,7 @@ FETCH_BACKOFF = Backoff(10 * SECOND, MINUTE)
 """Delay before a failed download is retried. It stays short, so that an update misses no pass."""
 
 LOG_BACKOFF = Backoff(SECOND, 10 * MINUTE)
-"""Delay of a report whose only news is output. It doubles with each such report of a run."""
+"""Delay of a report whose only news is output or metrics. It doubles with each one of a run."""
 
 
 @dataclass(slots=True, eq=False)
@@ -215,14 +216,14 @@ class ResidentMember:
                 copy.log_reports = 0
             case ResidentHeartbeat(run=process.run):
                 copy.supervisor.on_heartbeat(process, now)
+                if copy.supervisor.set_metrics(process, dict(event.metrics)):
+                    self._on_output(copy, now)
             case ResidentEnded(run=process.run):
                 copy.supervisor.on_ended(event.message, now, event.code)
                 copy.saved = None  # Its last output is stored, even if nothing else has changed.
             case ResidentLogged(run=process.run):
                 copy.supervisor.log(event.text)
-                if copy.is_acknowledged and not copy.has_new_output:
-                    self._report_output(copy, now)
-                copy.has_new_output = True
+                self._on_output(copy, now)
 
     def _on_node_event(self, copy: Copy, event: Event, now: Instant) -> None:
         match event:
@@ -465,6 +466,12 @@ class ResidentMember:
         copy.reported_at = 0
         self._reports.add(copy, now)
 
+    def _on_output(self, copy: Copy, now: Instant) -> None:
+        """Schedule a report for new text or new metrics, unless one is under way."""
+        if copy.is_acknowledged and not copy.has_new_output:
+            self._report_output(copy, now)
+        copy.has_new_output = True
+
     def _report_output(self, copy: Copy, now: Instant) -> None:
         self._reports.add(copy, now + LOG_BACKOFF.delay_ns(copy.log_reports))
         copy.log_reports += 1
@@ -483,7 +490,9 @@ class ResidentMember:
         copy.has_new_output = False
         copy.reported_at = self._next_time(now)
         report = self._describe(copy, copy.reported_at)
-        return [copy.persist(), *self._reports.send(copy, [origin], report, now)]
+        # Metrics are not stored, so a report with no other news has nothing to write.
+        write = WRITE_BARRIER if report.metrics and copy.saved == copy.row else copy.persist()
+        return [write, *self._reports.send(copy, [origin], report, now)]
 
     def _next_time(self, now: Instant) -> Instant:
         self._sent_at = max(now, self._sent_at + 1)
@@ -491,6 +500,7 @@ class ResidentMember:
 
     def _describe(self, copy: Copy, at: Instant) -> ResidentReport:
         row = copy.row
+        process = copy.supervisor.process
         return ResidentReport(
             name=row.name,
             booted_at=self._booted_at,
@@ -503,6 +513,7 @@ class ResidentMember:
             restarts=row.restarts,
             error=row.error,
             log=row.log,
+            metrics=process.metrics if process and not process.is_ending else {},
         )
 
     def _state(self, copy: Copy) -> str:

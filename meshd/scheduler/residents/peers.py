@@ -33,4 +33,5 @@ def node_view(
         report.log,
         sandbox,
         age_ns,
+        metrics=report.metrics,
     )

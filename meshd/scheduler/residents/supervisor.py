@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 
 from msgspec.structs import replace
@@ -13,7 +13,9 @@ from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.core.folder_quota import SPACE_CODES
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
+from protocols.errors import InputError
 from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, Goal, ResidentOrder, ResidentState
+from protocols.resident_metrics import merge_metrics
 from protocols.types import MINUTE, SECOND, Duration, Instant
 
 RESTART_BACKOFF = Backoff(SECOND, 5 * MINUTE)
@@ -57,6 +59,8 @@ class Process:
     """The time for which it must run to prove its version or clear its failures, if it must."""
     watchdog: PauseAwareTimer | None = None
     """The time within which it must send its next heartbeat, if it has a watchdog."""
+    metrics: dict[str, float] = field(default_factory=dict)
+    """The numbers that it has set. They are never stored, so no later run inherits them."""
 
     @property
     def timers(self) -> list[PauseAwareTimer]:
@@ -161,6 +165,16 @@ class Supervisor:
         if process.watchdog and not process.is_ending:
             self._reset_watchdog(process, now)
             self._check_proof(process, now)
+
+    def set_metrics(self, process: Process, values: dict[str, float]) -> bool:
+        """Set some of a process's metrics, and return whether that is worth a report."""
+        if values.items() <= process.metrics.items():
+            return False
+        try:
+            process.metrics = merge_metrics(process.metrics, values)
+        except InputError as error:  # Simultaneous heartbeats have each passed the API's check.
+            self.log(f"[{error.message}]\n")
+        return True
 
     def _reset_watchdog(self, process: Process, now: Instant) -> None:
         if limit_ns := round(process.version.settings.watchdog_s * SECOND):
