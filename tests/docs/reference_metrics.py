@@ -8,7 +8,11 @@ from pathlib import Path
 
 from tests.docs.markdown_tables import code, page, table
 
-SOURCES = ("meshd/daemon/handlers/metrics.py", "meshd/apps/serving/metrics.py")
+SOURCES = (
+    "meshd/daemon/handlers/metrics.py",
+    "meshd/daemon/handlers/resident_gauges.py",
+    "meshd/apps/serving/metrics.py",
+)
 """The modules that define the daemon's metrics, relative to the repository root."""
 
 INTRODUCTION = """\
