@@ -8,5 +8,8 @@ FOLDER_VARIABLE = "MESHD_FOLDER"
 CHANNEL_VARIABLE = "MESHD_CHANNEL"
 """Environment variable with DESCRIPTOR:INODE of the socket that leads to a program's daemon."""
 
+SECRETS_VARIABLE = "MESHD_SECRETS"
+"""Environment variable with the names of a program's secret variables, separated by spaces."""
+
 MARK_VARIABLE = "MESHD_RESIDENT"
 """Environment variable by which a daemon recognises the orphaned processes of a program."""

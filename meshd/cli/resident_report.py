@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any
 
 from meshd.base.names import some_names
 from meshd.base.units import spell_duration
-from meshd.cli.output import Columns, format_count, print_fields, print_records
+from meshd.cli.output import Columns, format_count, print_fields, print_records, print_table
 from meshd.cli.problems import describe_problem, format_age
 from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.features import OLDEST_PEER_RELEASE
@@ -103,6 +104,9 @@ def print_summary(summary: dict[str, Any]) -> None:
         "version": summary["version"],
         "program": summary["program"] or unknown,
         "started by": "" if summary["started_here"] else summary["origin_name"],
+        "files": some_names(summary.get("files", []), 8),
+        "variables": shlex.join(map("=".join, summary.get("env", {}).items())),
+        "secrets": ", ".join(summary.get("secrets", [])),
         "ports": ", ".join(summary["ports"]),
         "services": ", ".join(summary["services"]),
         "healthy after": _duration(summary["healthy_after_s"]),
@@ -122,6 +126,19 @@ def print_summary(summary: dict[str, Any]) -> None:
     print_records(summary["nodes"], columns, "no nodes")
     if notes := list(_notes(summary)):
         print_line("", *notes)
+
+
+def print_history(versions: list[dict[str, Any]]) -> None:
+    """Print `ResidentVersion` records, with a line for each change."""
+    rows = []
+    for version in versions:
+        first, *others = version["changes"] or [f"runs {version['program']}"]
+        if not version["has_files"]:
+            others.append("(its files are no longer stored)")
+        time = version["time"] and version["time"][:19].replace("T", " ")
+        rows += [(version["version"], time, first), *(("", "", change) for change in others)]
+    empty = "no version is on record, because this daemon knows the program only from reports"
+    print_table(("VERSION", "ORDERED (UTC)", "CHANGES"), rows, empty)
 
 
 def print_logs(rows: list[dict[str, Any]], missing: list[str]) -> None:

@@ -14,6 +14,7 @@ from meshd.base.names import did_you_mean
 from meshd.base.python_version import python_version
 from meshd.client.connection import Client
 from meshd.client.executor_options import with_python_memory
+from meshd.client.text_arguments import as_text
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.entry_point import check_entry_point
 from meshd.host.jobfiles.named_files import collect_files
@@ -32,6 +33,9 @@ _JOB_KEYS = ("files", "env", "image", "user", "entrypoint", "shm_mb", "network")
 _LIMIT_OF_OPTION = {"memory_mb": "memory_mb", "folder_mb": "scratch_mb"}
 """The key in a job's `limits` that each option sets."""
 
+_ABSENT: tuple[object, ...] = (None, "", [], (), "host")
+"""The values with which an option sets nothing."""
+
 
 class ResidentOptions(TypedDict, total=False):
     """The settings of one version of a resident program, as `Mesh.start_resident` lists them."""
@@ -39,7 +43,7 @@ class ResidentOptions(TypedDict, total=False):
     files: StrPaths
     folder: StrPath | None
     requirements: Sequence[str]
-    env: Mapping[str, str]
+    env: Mapping[str, str | None]
     ports: Sequence[str]
     services: Sequence[str]
     healthy_after_s: float | None
@@ -93,6 +97,23 @@ def build_resident(
         _add_wheels(client, job, requirements, nodes, warn)
     job.spec["resident"] = settings
     return job
+
+
+def variable_changes(options: Mapping[str, Any]) -> dict[str, str | None]:
+    """Return the variables that an update without a program changes. None removes one.
+
+    Raises:
+        InputError: "usage" if there is another option, or a value is no text or number.
+    """
+    if others := [key for key, value in options.items() if key != "env" and value not in _ABSENT]:
+        advice = "give the whole program with it, since only variables can change alone"
+        raise InputError("usage", f"{others[0]!r} needs a program; {advice}")
+    changes: dict[str, str | None] = {}
+    for name, value in (options.get("env") or {}).items():
+        if isinstance(value, bool) or not isinstance(value, str | int | float | None):
+            raise InputError("usage", f"the variable {name} takes a text or a number, or None")
+        changes[name] = None if value is None else as_text(str(value), f"the variable {name}")
+    return changes
 
 
 def as_names(names: Iterable[str]) -> list[str]:

@@ -93,6 +93,7 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.recovery.recovery import JobRecovery
+from meshd.scheduler.residents.history import VersionHistory
 from meshd.scheduler.residents.residents import Residents
 from meshd.scheduler.services.calls import ServiceCalls
 from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
@@ -364,7 +365,8 @@ class Node:
         self.standing_member = StandingMember(
             context, self.scheduler, self.trust, self.files, self.blobs
         )
-        self.residents = Residents(context, self.trust, self.config.work)
+        history = VersionHistory(self.blobs.pins, self.config.store_bytes)
+        self.residents = Residents(context, self.trust, self.config.work, history)
         self.publications = Publications(
             context, self.scheduler, self.files, self.listings, self._expects_peers
         )

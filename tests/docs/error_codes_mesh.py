@@ -661,8 +661,8 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Upgrade the nodes that the message names.",
         ),
         "unknown-version": (
-            "The author has no version of the sky with this number.",
-            "List the versions with `meshd elements`.",
+            "No version of the sky, or of a resident program, is on record with this number.",
+            "List the versions with `meshd elements` or `meshd resident history`.",
         ),
         "sky-behind": (
             "Nodes lack a version of the sky, or the daemon lacks the operator's last manifest.",

@@ -488,6 +488,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A node runs, or has started, its maximum number of resident programs.",
             "Stop and remove one with `meshd resident stop` and `meshd resident rm`.",
         ),
+        "secret-missing": (
+            "A resident program lists a secret for which it has no value.",
+            "Set the variable in your environment, and name it with `--secret`.",
+        ),
         "unknown-resident": (
             "The daemon has no such resident program, or another node must update it.",
             "List the programs with `meshd resident ls`.",

@@ -139,6 +139,8 @@ JOBS = (
         "",
         "resident-full",
     ),
+    Limit("versions in a resident program's history", "meshd.scheduler.residents:VERSIONS_MAX"),
+    Limit("masked values of a program's secrets", "meshd.scheduler.residents:MASKED_VALUES_MAX"),
     Limit(
         "nodes of one resident program",
         "meshd.scheduler.residents:NODES_MAX",

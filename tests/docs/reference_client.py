@@ -38,7 +38,8 @@ SECTIONS = {
     ),
     "Resident programs": (
         "../guide/residents.md",
-        "start_resident update_resident residents resident resident_logs stop_resident "
+        "start_resident update_resident revert_resident resident_history "
+        "residents resident resident_logs stop_resident "
         "remove_resident heartbeat",
     ),
     "Python calls": ("python.md#arguments-of-an-executor", "executor"),

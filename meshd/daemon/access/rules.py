@@ -81,6 +81,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/residents",
         "GET /v1/residents/{name}",
         "GET /v1/residents/{name}/logs",
+        "GET /v1/residents/{name}/history",
     ),
     MANAGE: (
         "POST /v1/faults",

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 import msgspec
+import trio
 from msgspec.structs import replace
 
 from meshd.base.names import some_names
@@ -30,14 +30,24 @@ from meshd.daemon.api.schema.residents import (
     ResidentNode,
     ResidentStatus,
     ResidentSummary,
+    ResidentVersion,
     StartResidentRequest,
     UpdateResidentRequest,
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import parse_spec, reclaim_blobs
+from meshd.daemon.handlers.resident_versions import (
+    derived_version,
+    history_of,
+    masked_values,
+    shown_variables,
+    with_secrets,
+)
 from meshd.daemon.handlers.standing import absence_code, matching_nodes
 from meshd.daemon.health import node_problems
-from protocols.errors import MeshError, NotFound
+from meshd.scheduler.residents.changes import program_text
+from meshd.scheduler.residents.secrets import mask, plain_variables, secret_names
+from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, ResidentSpec
 from protocols.resident import ResidentState
 from protocols.types import SECOND, NodeId
@@ -49,6 +59,8 @@ class ResidentsApi:
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
         self._names = context.names
+        self._updating = trio.Lock()
+        """Makes updates take turns, since each may build on the version before it."""
 
     def all(self) -> list[ResidentSummary]:
         """List the programs that this daemon has started, and then those it runs for others."""
@@ -69,23 +81,27 @@ class ResidentsApi:
                 raise NotFound("unknown-node", f"{message}; see: meshd resident show {name}")
         return sorted(map(self._log, nodes), key=lambda each: each.node_name)
 
+    def history(self, name: str) -> list[ResidentVersion]:
+        """List the latest versions of a program that this daemon has started, oldest first."""
+        return history_of(self._context, self._find_own(name))
+
     def work(self, request: StartResidentRequest) -> RequestedWork:
         """Describe the work that `start` would start, which holds no slot."""
         return RequestedWork.from_spec("", self._parse(request.spec), slots=0)
 
     def updated_work(self, name: str, request: UpdateResidentRequest) -> RequestedWork:
         """Describe the work that `update` would start, which holds no slot."""
-        return RequestedWork.from_spec("", self._parse(request.spec), slots=0)
+        return RequestedWork.from_spec("", self._next_version(name, request), slots=0)
 
     async def start(self, request: StartResidentRequest) -> ResidentSummary:
         """Start a resident program. Each node gets it at its next contact.
 
         Raises:
             MeshError: "bad-job" if the name or the program is invalid, "resident-exists" if the
-                name is in use, "resident-full" at a limit, or "no-candidates" if a node cannot
-                run the program.
+                name is in use, "resident-full" at a limit, "no-candidates" if a node cannot
+                run the program, or "secret-missing" if a secret has no value.
         """
-        spec = self._parse(request.spec)
+        spec = with_secrets(self._parse(request.spec), request.secrets)
         data = msgspec.msgpack.encode(spec)
         nodes = self._resolve(request.nodes)
         body = StartResident(request.name, data, nodes, tuple(request.nodes))
@@ -95,10 +111,16 @@ class ResidentsApi:
         """Send a new version to the canaries, and to the other nodes once those have proven it.
 
         Raises:
-            MeshError: "unknown-resident", or an error of the request that starts a program.
+            MeshError: "unknown-resident", "unknown-version" if the version to build on is not on
+                record, "blob-missing" if its files are gone, or an error of the request that starts
+                a program.
         """
+        async with self._updating:
+            return await self._update(name, request)
+
+    async def _update(self, name: str, request: UpdateResidentRequest) -> ResidentSummary:
         view = self._find(name)
-        spec = self._parse(request.spec)
+        spec = self._next_version(name, request)
         body = StartResident(
             name,
             msgspec.msgpack.encode(spec),
@@ -108,7 +130,7 @@ class ResidentsApi:
             canaries=self._resolve(request.canaries),
         )
         summary = await self._order(body, spec)
-        if view.spec and (dropped := list(_dropped_settings(view.spec, spec))):
+        if request.spec and view.spec and (dropped := list(_dropped_settings(view.spec, spec))):
             summary.warnings.append(
                 f"the new version drops {some_names(dropped)}; an update takes all settings "
                 "anew, so repeat it with those that should stay"
@@ -164,6 +186,24 @@ class ResidentsApi:
                 return view
         return context.node.residents.find(name, context.clock.now())
 
+    def _find_own(self, name: str) -> ResidentView:
+        """Find a program of this node that is not removed, or raise "unknown-resident"."""
+        view = self._find(name)
+        if view.is_removed or view.origin != self._context.me:
+            origin = self._names.name_of(view.origin)
+            why = "has been removed" if view.is_removed else f"was started by {origin}; ask there"
+            raise NotFound("unknown-resident", f"{name} {why}")
+        return view
+
+    def _next_version(self, name: str, request: UpdateResidentRequest) -> JobSpec:
+        if request.spec is None:
+            return derived_version(self._context, self._find_own(name), request)
+        if request.env or request.version is not None:
+            raise InputError(
+                "usage", "'spec' is a whole version, so it takes no 'env' or 'version'"
+            )
+        return with_secrets(self._parse(request.spec), request.secrets, self._find(name).spec)
+
     def _parse(self, raw: JsonObject) -> JobSpec:
         return parse_spec(self._context, {"resident": {}} | raw)
 
@@ -191,11 +231,12 @@ class ResidentsApi:
         nodes = sorted(map(self._node, view.nodes), key=lambda each: each.node_name)
         settings = view.spec.resident if view.spec else None
         missing = [] if view.is_stopped else self._missing(view)
+        values = masked_values(self._context, view)
         return ResidentSummary(
             name=view.name,
             status=_status(view, nodes),
             version=view.version,
-            program=_program_text(view.spec) if view.spec else None,
+            program=mask(program_text(view.spec), values) if view.spec else None,
             ports=list(settings.ports or [view.name]) if settings else [],
             services=list(settings.services or ()) if settings else [],
             healthy_after_s=settings.healthy_after_s if settings else None,
@@ -206,6 +247,9 @@ class ResidentsApi:
             on=list(view.on),
             nodes=nodes,
             missing=sorted(map(self._names.name_of, missing)),
+            env=shown_variables(view.spec, values),
+            secrets=secret_names(view.spec),
+            files=[file.path for file in view.spec.files] if view.spec else [],
         )
 
     def _node(self, view: ResidentNodeView) -> ResidentNode:
@@ -259,13 +303,6 @@ def _status(view: ResidentView, nodes: list[ResidentNode]) -> ResidentStatus:
     return "running"
 
 
-def _program_text(spec: JobSpec) -> str:
-    if spec.resident and spec.resident.function:
-        return spec.resident.function
-    command = shlex.join([*(spec.entrypoint or ()), *spec.shards[0].command])
-    return f"{command or 'the default command'} in an image" if spec.image else command
-
-
 def _dropped_settings(old: JobSpec, new: JobSpec) -> Iterator[str]:
     """Name the settings of a version that its successor lacks, which may have been forgotten."""
     default = ResidentSpec()
@@ -275,7 +312,8 @@ def _dropped_settings(old: JobSpec, new: JobSpec) -> Iterator[str]:
     yield from (f"the port {port}" for port in before.ports if port not in ports)
     services = after.services or ()
     yield from (f"the service {name}" for name in before.services or () if name not in services)
-    yield from (f"the variable {name}" for name in old.env or () if name not in (new.env or ()))
+    for kind, names in (("variable", plain_variables(old)), ("secret", secret_names(old))):
+        yield from (f"the {kind} {name}" for name in names if name not in (new.env or ()))
     if before.healthy_after_s != after.healthy_after_s == default.healthy_after_s:
         yield f"the proving time of {before.healthy_after_s:g} s"
     settings = {

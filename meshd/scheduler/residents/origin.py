@@ -29,6 +29,7 @@ from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.residents.history import VersionHistory
 from meshd.scheduler.residents.peers import node_view, operator_refusal
 from meshd.scheduler.residents.rollout import NODE_ROW, PROGRAM_ROW, NodeRow, ProgramRow, Rollout
 from meshd.scheduler.standing.collection import ASKED_MAX
@@ -65,14 +66,20 @@ class ResidentOrigin:
 
     Attributes:
         rollouts: The programs by name, including removed ones. Callers must not modify them.
+        history: The latest versions of the programs.
     """
 
     def __init__(
-        self, context: NodeContext, trust: Trust, courier: Courier[ResidentMessage]
+        self,
+        context: NodeContext,
+        trust: Trust,
+        courier: Courier[ResidentMessage],
+        history: VersionHistory,
     ) -> None:
         self._context = context
         self._trust = trust
         self._courier = courier
+        self.history = history
         self.rollouts: dict[str, Rollout] = {}
         self.orders: RetryQueue[tuple[str, NodeId], ResidentMessage] = context.retry_queues.new(
             courier, ANSWER_BACKOFF
@@ -131,6 +138,8 @@ class ResidentOrigin:
                 self.rollouts[member.name].nodes[member.node] = member
         for rollout in self.rollouts.values():
             self._issue(rollout, now)
+        self.history.restore(started.rows, self.rollouts)
+        self.history.make_room()
 
     def on_command(
         self, request: StartResident | StopResident | RemoveResident, now: Instant
@@ -138,16 +147,20 @@ class ResidentOrigin:
         rollout = self._ensure(request.name)
         match request:
             case StartResident():
+                before = rollout.row.order.spec or rollout.row.stopped_spec
                 rollout.start(request, job_specs.decode(request.spec), now)
+                self.history.record(rollout.row, before if request.updates else None, now)
             case StopResident() if request.nodes:
                 rollout.leave_out(request.nodes, now)
             case StopResident() if rollout.goal != "remove":
                 rollout.stop(now)
             case RemoveResident():
                 rollout.remove(now)
+                self.history.forget_versions(rollout.name)
         self._issue(rollout, now)
+        self.history.make_room()
         rows = [member.persist() for member in rollout.nodes.values()]
-        return [rollout.persist(), *rows, *self._evict_tombstone()]
+        return [rollout.persist(), *rows, *self._evict_tombstone(), *self.history.flush()]
 
     def _ensure(self, name: str) -> Rollout:
         return self.rollouts.setdefault(name, Rollout(ProgramRow(ResidentOrder(name))))
@@ -165,6 +178,7 @@ class ResidentOrigin:
             return []
         oldest = min(removed, key=lambda each: (bool(each.nodes), each.row.removed_at))
         del self.rollouts[oldest.name]
+        self.history.forget_secrets(oldest.name)
         rows = [self._forget(oldest, node) for node in list(oldest.nodes)]
         return [Persist(PROGRAM_ROW.prefix + oldest.name, None), *rows]
 
@@ -242,7 +256,10 @@ class ResidentOrigin:
         is_lost = member.is_taken_over and rollout.goal == "remove"
         is_gone = is_lost or report.state == ResidentState.REMOVED
         if is_gone and not (member.chosen_at or member.owes_removal):
-            return [*effects, self._forget(rollout, node)]
+            effects.append(self._forget(rollout, node))
+            if rollout.goal == "remove" and not rollout.nodes:
+                self.history.forget_secrets(rollout.name)
+            return [*effects, *self.history.flush()]
         self._schedule(rollout.order_for(node), node, report, now)
         effects.append(member.persist())
         if (state := rollout.state_of(node)) != old_state:
@@ -265,6 +282,8 @@ class ResidentOrigin:
 
     def review_blobs(self, event: Event, now: Instant) -> list[Effect]:
         """Repair the programs after damage, and again some time after a fetch has failed."""
+        if self.history.is_crowded:
+            self.history.make_room()
         if isinstance(event, BlobFailed) and self.rollouts:
             self.repair_at = self.repair_at or now + REPAIR_RETRY_NS
         elif isinstance(event, BlobDamaged) or (self.repair_at and self.repair_at <= now):

@@ -17,6 +17,7 @@ from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.residents.history import VersionHistory
 from meshd.scheduler.residents.member import ResidentMember
 from meshd.scheduler.residents.origin import ResidentOrigin
 from protocols.codecs import RESIDENT
@@ -30,10 +31,12 @@ from protocols.types import Instant
 class Residents:
     """Passes each event to the side of resident programs that it concerns."""
 
-    def __init__(self, context: NodeContext, trust: Trust, policy: WorkPolicy) -> None:
+    def __init__(
+        self, context: NodeContext, trust: Trust, policy: WorkPolicy, history: VersionHistory
+    ) -> None:
         me = self._me = context.me
         courier = Courier(me, PacketLabel.RESIDENTS, RESIDENT_PORT, RESIDENT, context.router)
-        self.origin = ResidentOrigin(context, trust, courier)
+        self.origin = ResidentOrigin(context, trust, courier, history)
         self.member = ResidentMember(context, trust, policy, courier)
 
     def views(self, now: Instant) -> list[ResidentView]:

@@ -66,6 +66,7 @@ _REQUESTS = {
         "GET /v1/residents",
         "GET /v1/residents/{name}",
         "GET /v1/residents/{name}/logs",
+        "GET /v1/residents/{name}/history",
     ),
     "manage": (
         "POST /v1/faults",

@@ -12,6 +12,7 @@ from meshd.core import (
     BlobFailed,
     ClockStepped,
     Leaving,
+    OwnerKind,
     PayloadOffered,
     RecordsLoaded,
     ReplicaLoadChanged,
@@ -146,7 +147,7 @@ def test_a_canary_proves_an_update_first_and_an_unchanged_one_only_adds_nodes() 
     fleet.update("second", on="a")
     assert fleet.states() == "a proving 2, b running 2, c running 2"
     assert (fleet.row("b").program, fleet.row("b").starts) == (folder, 2)
-    assert all(cid_of(b"first") not in fleet.world.node(name).blobs.holds for name in "abc")
+    assert all(cid_of(b"first") not in fleet.world.node(name).blobs.holds for name in "bc")
 
 
 def test_successive_bad_updates_end_on_the_proven_version_without_their_files() -> None:
@@ -175,8 +176,8 @@ def test_the_origin_keeps_the_files_of_a_version_that_a_node_may_return_to() -> 
     for text in ("second", "third", "fourth"):
         fleet.update(text, canary="b")
         fleet.wait(12)
-    holds = fleet.world.node("a").blobs.holds
-    assert cid_of(b"first") in holds and cid_of(b"second") not in holds
+    needed = fleet.world.node("a").blobs.holds.of_kind(OwnerKind.RESIDENT)["fire"]
+    assert cid_of(b"first") in needed and cid_of(b"second") not in needed
 
 
 def test_the_origin_retries_a_failed_repair(monkeypatch: pytest.MonkeyPatch) -> None:

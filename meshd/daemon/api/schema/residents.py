@@ -27,19 +27,29 @@ class StartResidentRequest(Request, frozen=True):
     """A `JobSpec` of one command, whose blobs are stored on this daemon. Its key `resident` may
     hold `function`, `ports`, `services`, `healthy_after_s` and `watchdog_s`.
     """
+    secrets: dict[str, str | None] = msgspec.field(default_factory=dict)
+    """Secret variables by name. Each needs a value, which no answer contains."""
 
 
 class UpdateResidentRequest(Request, frozen=True):
     """A new version of a resident program."""
 
-    spec: JsonObject
-    """The whole program with all of its settings, as in the request that starts one."""
+    spec: JsonObject | None = None
+    """The whole program with all of its settings, as in the request that starts one. Without it,
+    the new version is the latest one, or `version`, with the changes in `env` and `secrets`.
+    """
     nodes: tuple[NonEmpty, ...] = ()
     """Names or patterns of further nodes. The earlier patterns are matched again in any case."""
     canaries: tuple[NonEmpty, ...] = ()
     """Names or patterns of the nodes that must prove the version before the others get it. The
     default is the running node with the earliest contact.
     """
+    env: dict[str, str | None] = msgspec.field(default_factory=dict)
+    """Variables to change, if there is no `spec`. Null removes a variable or a secret."""
+    secrets: dict[str, str | None] = msgspec.field(default_factory=dict)
+    """Secret variables by name. Null keeps the value that the latest version has."""
+    version: int | None = None
+    """The version in the history to return to, if there is no `spec`."""
 
 
 class EndResidentRequest(Request, frozen=True):
@@ -118,8 +128,35 @@ class ResidentSummary(msgspec.Struct):
     """The nodes that are to run it, sorted by name."""
     missing: list[str]
     """Names of the nodes that match `on` but lack the program. The next update includes them."""
+    env: dict[str, str] = {}
+    """The variables of the latest version, without its secrets; empty if `program` is null."""
+    secrets: list[str] = []
+    """The names of its secret variables."""
+    files: list[str] = []
+    """The paths of its files. Files that travel together appear as one archive."""
     warnings: list[str] = []
     """Warnings for the user. Only the answer to a change has any."""
+
+
+class ResidentVersion(msgspec.Struct):
+    """One version in the history of a resident program."""
+
+    version: int
+    """The version's number."""
+    time: str | None
+    """The time of its order, in UTC; null if release 0.9.0 has ordered it."""
+    changes: list[str]
+    """The differences from the version before it, in words; empty if that is not known."""
+    program: str
+    """The function or command."""
+    env: dict[str, str]
+    """The version's variables, without its secrets."""
+    secrets: list[str]
+    """The names of its secret variables."""
+    files: list[str]
+    """The paths of its files, as in `ResidentSummary`."""
+    has_files: bool
+    """Whether this daemon still stores all that the version needs, so that a revert can work."""
 
 
 class ResidentLog(msgspec.Struct):
