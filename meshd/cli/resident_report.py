@@ -7,10 +7,19 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any
 
+from meshd.base.escaping import for_terminal
 from meshd.base.names import some_names
 from meshd.base.units import spell_duration
-from meshd.cli.output import Columns, format_count, print_fields, print_records, print_table
+from meshd.cli.output import (
+    Columns,
+    format_count,
+    print_definitions,
+    print_fields,
+    print_records,
+    print_table,
+)
 from meshd.cli.problems import describe_problem, format_age
+from meshd.cli.resident_metrics import format_metrics
 from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.features import OLDEST_PEER_RELEASE
 from protocols.resident import ResidentState
@@ -124,6 +133,7 @@ def print_summary(summary: dict[str, Any]) -> None:
     }
     print_line("")
     print_records(summary["nodes"], columns, "no nodes")
+    _print_metrics(summary["nodes"])
     if notes := list(_notes(summary)):
         print_line("", *notes)
 
@@ -139,6 +149,18 @@ def print_history(versions: list[dict[str, Any]]) -> None:
         rows += [(version["version"], time, first), *(("", "", change) for change in others)]
     empty = "no version is on record, because this daemon knows the program only from reports"
     print_table(("VERSION", "ORDERED (UTC)", "CHANGES"), rows, empty)
+
+
+def _print_metrics(nodes: list[dict[str, Any]]) -> None:
+    """Print the metrics of each node that has reported any."""
+    rows = [
+        (for_terminal(node["node_name"]), " ".join(format_metrics(node["metrics"])))
+        for node in nodes
+        if node.get("metrics")
+    ]
+    if rows:
+        print_line("")
+        print_definitions([("NODE", "METRICS"), *rows])
 
 
 def print_logs(rows: list[dict[str, Any]], missing: list[str]) -> None:

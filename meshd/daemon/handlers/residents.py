@@ -25,6 +25,7 @@ from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.api.schema.residents import (
     EndResidentRequest,
     HeartbeatAnswer,
+    HeartbeatRequest,
     ResidentLog,
     ResidentLogsRequest,
     ResidentNode,
@@ -50,6 +51,7 @@ from meshd.scheduler.residents.secrets import mask, plain_variables, secret_name
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, ResidentSpec
 from protocols.resident import ResidentState
+from protocols.resident_metrics import merge_metrics, parse_metrics
 from protocols.types import SECOND, NodeId
 
 
@@ -153,12 +155,27 @@ class ResidentsApi:
         result = await self._context.ask(RemoveResident(name, request.here), RequestResult)
         return replace(summary, warnings=list(result.warnings))
 
-    def heartbeat(self) -> HeartbeatAnswer:
-        """Reset the watchdog of the resident program that makes this request."""
+    def heartbeat(self, request: HeartbeatRequest) -> HeartbeatAnswer:
+        """Reset the watchdog of the resident program that makes this request, and set its metrics.
+
+        Raises:
+            MeshError: "bad-request" if a metric is invalid, or the program would have too many.
+        """
+        metrics = parse_metrics(request.metrics)
         program = current_principal.get().program
         if program is not None:
-            self._context.driver.post(ResidentHeartbeat(program.run))
+            if metrics:
+                merge_metrics(self._metrics_of(program.run), metrics)
+            self._context.driver.post(ResidentHeartbeat(program.run, tuple(metrics.items())))
         return HeartbeatAnswer(resident=program is not None)
+
+    def _metrics_of(self, run: str) -> dict[str, float]:
+        """Return the metrics of a program's present process, or refuse any other run."""
+        for copy in self._context.node.residents.member.installed():
+            if (process := copy.supervisor.process) and process.run == run:
+                return process.metrics
+        message = "only the running program itself can set its metrics, and the caller is not it"
+        raise InputError("bad-request", message)
 
     async def _order(self, body: StartResident, spec: JobSpec) -> ResidentSummary:
         context = self._context
@@ -266,6 +283,7 @@ class ResidentsApi:
             age_s=_age_s(view),
             code="" if is_stopped else absence_code(self._context, view.node),
             problems=node_problems(self._context, view.node),
+            metrics=view.metrics,
         )
 
     def _log(self, view: ResidentNodeView) -> ResidentLog:

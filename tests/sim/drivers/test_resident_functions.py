@@ -186,6 +186,26 @@ def test_a_missing_heartbeat_calls_the_handler_of_sigterm(mesh):
     assert printed(mesh) == ["50"]
 
 
+def test_metrics_reach_the_origin_and_bad_ones_are_refused(mesh):
+    source = """
+        def watch(client):
+            client.heartbeat(metrics={"queue": 12, "load": 0.5})
+            for bad in ({"queue": float("nan")}, {f"m{number}": 1 for number in range(15)}):
+                try:
+                    client.heartbeat(metrics=bad)
+                except Exception as error:
+                    print(error.message.split(";")[0])
+            client.heartbeat(metrics={"queue": 7})
+            time.sleep(1000)
+    """
+    (node,) = start(mesh, source).resident("fire")["nodes"]
+    assert node["metrics"] == {"load": 0.5, "queue": 7}
+    assert printed(mesh) == [
+        "the metric queue must be a finite number, but is nan",
+        "a program can set at most 16 metrics in one run, so there is no room for m9",
+    ]
+
+
 def test_a_program_has_only_its_own_rights(mesh):
     source = """
         def watch(client):

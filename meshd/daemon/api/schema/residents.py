@@ -66,6 +66,13 @@ class ResidentLogsRequest(Request, frozen=True):
     """Name or pattern of the only nodes whose logs are wanted."""
 
 
+class HeartbeatRequest(Request, frozen=True):
+    """A sign of life from a resident program."""
+
+    metrics: dict[str, float] = msgspec.field(default_factory=dict)
+    """Finite numbers to report, by name. The program's other metrics keep their values."""
+
+
 class ResidentNode(msgspec.Struct):
     """The state of a resident program on one node, as of that node's latest report."""
 
@@ -93,6 +100,8 @@ class ResidentNode(msgspec.Struct):
     """`holder-gone` or `certificate-revoked` if the node cannot report, and otherwise empty."""
     problems: list[NodeProblem]
     """The node's problems, as far as this daemon knows them, each with the age of its report."""
+    metrics: dict[str, float] = {}
+    """The numbers that the program had set by the time of the report, since its last start."""
 
 
 class ResidentSummary(msgspec.Struct):
