@@ -122,10 +122,8 @@ BLOBS = (
     ),
     Limit("blobs pinned with `meshd blob keep`", "meshd.network.blobs:KEPT_MAX", "", "kept-full"),
     Limit(
-        "depth of a resident program's subfolders in a backup",
+        "depth of a resident program's subfolders in a backup, which warns of deeper ones",
         "meshd.host.backup:FOLDER_DEPTH_MAX",
-        "",
-        "deeper folders are left out, with a warning",
     ),
     Limit(
         "rounds in which a backup copies new blobs",
