@@ -113,6 +113,7 @@ from meshd.core.residents import (
     ResidentHeartbeat,
     ResidentLoadChanged,
     ResidentLogged,
+    ResidentReadLetter,
     ResidentStarted,
     RunResident,
 )
@@ -198,6 +199,7 @@ Event: TypeAlias = (
     | ResidentHeartbeat
     | ResidentLoadChanged
     | ResidentLogged
+    | ResidentReadLetter
     | ResidentStarted
     | Draining
     | DrainChanged

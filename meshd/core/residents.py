@@ -10,7 +10,7 @@ from meshd.core.effects import RunShard
 from meshd.core.folder_owner import FolderOwner
 from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
 from protocols.jobspec import JobSpec, ResidentSpec
-from protocols.types import Duration, NodeId
+from protocols.types import Duration, NodeId, PacketId
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +81,16 @@ class ResidentHeartbeat:
     run: str
     metrics: tuple[tuple[str, float], ...] = ()
     """The names and values of the metrics that it sets. Its other metrics keep their values."""
+
+
+@dataclass(frozen=True, slots=True)
+class ResidentReadLetter:
+    """A report that a program has been given a letter, which it works on until `LetterTaken`."""
+
+    run: str
+    number: int
+    """The letter's number in the mailbox."""
+    letter: PacketId
 
 
 @dataclass(frozen=True, slots=True)

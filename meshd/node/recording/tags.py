@@ -47,6 +47,7 @@ TAGS: dict[type, str] = {
     core.ResidentHeartbeat: "ResidentHeartbeat",
     core.ResidentLoadChanged: "ResidentLoadChanged",
     core.ResidentLogged: "ResidentLogged",
+    core.ResidentReadLetter: "ResidentReadLetter",
     core.ResidentStarted: "ResidentStarted",
     core.DeleteResidentFolder: "DeleteResidentFolder",
     core.EndResident: "EndResident",

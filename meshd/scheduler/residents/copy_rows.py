@@ -12,6 +12,7 @@ from meshd.core import RunResident, RunShard
 from meshd.core.folder_owner import FolderOwner
 from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
 from meshd.core.rows import RowKind, RowPolicy, packed
+from meshd.scheduler.residents.bad_letters import SuspectLetter
 from protocols.bounds import WORK_NS_MAX
 from protocols.certificate import Certificate
 from protocols.jobspec import JobSpec, ResidentSpec, RunOptions
@@ -108,6 +109,8 @@ class CopyRow(msgspec.Struct, array_like=True):
     """The stamp of the origin's latest takeover that was accepted, or 0 if there is none."""
     is_taken_over: bool = False
     """Whether this is the tombstone of a copy that has moved to another origin."""
+    suspects: tuple[SuspectLetter, ...] = ()
+    """The letters on which the program was working at its last failure, until they are taken."""
 
     @property
     def key(self) -> str:

@@ -19,12 +19,14 @@ from meshd.core import (
     EndResident,
     Event,
     Leaving,
+    LetterTaken,
     OwnerKind,
     Persist,
     ProblemsFound,
     ResidentEnded,
     ResidentHeartbeat,
     ResidentLogged,
+    ResidentReadLetter,
     ResidentStarted,
     Started,
     TimerFired,
@@ -41,6 +43,7 @@ from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.job_keys import key_fault
+from meshd.scheduler.residents.bad_letters import with_advice
 from meshd.scheduler.residents.copy_rows import COPY_ROW, CopyRow, Version
 from meshd.scheduler.residents.peers import node_view, operator_refusal
 from meshd.scheduler.residents.supervisor import Supervisor
@@ -218,6 +221,8 @@ class ResidentMember:
                 copy.supervisor.on_heartbeat(process, now)
                 if copy.supervisor.set_metrics(process, dict(event.metrics)):
                     self._on_output(copy, now)
+            case ResidentReadLetter(run=process.run):
+                process.letters[event.number] = event.letter
             case ResidentEnded(run=process.run):
                 copy.supervisor.on_ended(event.message, now, event.code)
                 copy.saved = None  # Its last output is stored, even if nothing else has changed.
@@ -229,6 +234,9 @@ class ResidentMember:
         match event:
             case Leaving():
                 copy.supervisor.on_leaving(now)
+            case LetterTaken(number=number):
+                if copy.supervisor.on_letter_taken(number, now):
+                    self._report_soon(copy, now)
             case ClockStepped(by_ns=by_ns):
                 copy.supervisor.on_clock_step(by_ns)
             case BlobDamaged(cid=cid) if cid in copy.row.cids:
@@ -501,6 +509,7 @@ class ResidentMember:
     def _describe(self, copy: Copy, at: Instant) -> ResidentReport:
         row = copy.row
         process = copy.supervisor.process
+        my_name = self._context.router.directory.name_of(self._context.me)
         return ResidentReport(
             name=row.name,
             booted_at=self._booted_at,
@@ -511,7 +520,7 @@ class ResidentMember:
             ordered=row.ordered,
             version=row.current.number if row.current else 0,
             restarts=row.restarts,
-            error=row.error,
+            error=with_advice(row.error, row.suspects, row.name, my_name),
             log=row.log,
             metrics=process.metrics if process and not process.is_ending else {},
         )

@@ -12,11 +12,12 @@ from meshd.base.pauses import PauseAwareTimer
 from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.core.folder_quota import SPACE_CODES
+from meshd.scheduler.residents.bad_letters import suspects_after_failure
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
 from protocols.errors import InputError
 from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, Goal, ResidentOrder, ResidentState
 from protocols.resident_metrics import merge_metrics
-from protocols.types import MINUTE, SECOND, Duration, Instant
+from protocols.types import MINUTE, SECOND, Duration, Instant, PacketId
 
 RESTART_BACKOFF = Backoff(SECOND, 5 * MINUTE)
 """Delay between a program's failure and its restart. Restarts never cease."""
@@ -61,6 +62,8 @@ class Process:
     """The time within which it must send its next heartbeat, if it has a watchdog."""
     metrics: dict[str, float] = field(default_factory=dict)
     """The numbers that it has set. They are never stored, so no later run inherits them."""
+    letters: dict[int, PacketId] = field(default_factory=dict)
+    """The ids of the letters that it has read and that are still in the mailbox, by number."""
 
     @property
     def timers(self) -> list[PauseAwareTimer]:
@@ -181,6 +184,21 @@ class Supervisor:
             interval_ns = round(limit_ns * WATCHDOG_CHECK)
             process.watchdog = PauseAwareTimer(limit_ns + 1, now, self._stall_ns, interval_ns)
 
+    def on_letter_taken(self, number: int, now: Instant) -> bool:
+        """Forget a letter that has left the mailbox, and return whether it was a suspect.
+
+        Without that letter the program may work, so it does not wait for the end of its backoff.
+        """
+        if self.process:
+            self.process.letters.pop(number, None)
+        others = tuple(suspect for suspect in self.row.suspects if suspect.number != number)
+        if others == self.row.suspects:
+            return False
+        self.row.suspects = others
+        if self._restart_at is not None:
+            self._restart_at = now
+        return True
+
     def on_leaving(self, now: Instant) -> None:
         """Prepare for an orderly shutdown, which is no failure and keeps the time run."""
         self._is_leaving = True
@@ -214,6 +232,8 @@ class Supervisor:
         row.ran_ns = 0
         row.failures += 1
         row.restarts += 1
+        if self.process:  # After a crash of the node, nobody knows what it had read.
+            row.suspects = suspects_after_failure(row.suspects, self.process.letters)
         row.error = _encodable(f"version {number} failed: {reason}")[:ERROR_CHARS_MAX]
         self.log(f"[{row.error}]\n")
         self._effects.append(
