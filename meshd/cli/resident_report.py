@@ -46,12 +46,19 @@ _EXPLANATIONS: dict[str, str] = {
     ResidentState.MISSING: (
         "the node has lost the program; send it with: meshd resident update {name}"
     ),
+    ResidentState.TAKEN_OVER: (
+        "another node has taken the program over, so this daemon has no say there; take it back "
+        "with: meshd resident run {name} --take-over"
+    ),
+    "takeover-not-allowed": "refused, because the daemon there has no operator and runs without "
+    "--allow-takeover",
     "kind-not-allowed": "refused, because the daemon there runs without --allow-command, is older "
     f"than {OLDEST_PEER_RELEASE}, or has a platform that the image lacks",
     "remote-not-allowed": "refused, because the daemon there takes no work from other nodes; see "
     "its --accept-jobs",
     "foreign-operator": "refused, because the node belongs to another operator",
-    "resident-exists": "refused, because another program there has this name",
+    "resident-exists": "refused, because another program there has this name; `meshd resident "
+    "run {name} --take-over` takes it over, unless the node's release is 0.9.0",
     "resident-full": "refused, because the node has its maximum number of programs; stop one",
     "blob-missing": "the program's files are lost; send them with: meshd resident update {name}",
     "store-full": "no room for the program's files; see `meshd disk` there",
@@ -66,14 +73,17 @@ _DOWN_AFTER_ROLLBACK = (
 )
 """The explanation of `backoff` on a node that has rejected the latest version."""
 
+_LEFT_OUT = "taken out, with its folder; put it back with: meshd resident update {name} --on NODE"
+"""The explanation of a node that a user has taken out of the program."""
+
 
 def print_rollout(summary: dict[str, Any], json: bool) -> None:
     """Say where a version that has just been ordered goes, and how well it is confined there."""
     if json:
         return print_json(summary)
     name = summary["name"]
-    nodes = summary["nodes"]
-    held = sum(_state(node) == ResidentState.HELD for node in nodes)
+    nodes = [node for node in summary["nodes"] if not _is_excluded(node)]
+    held = sum(map(_is_held, nodes))
     first = [node["node_name"] for node in nodes if node["canary"] or not held]
     print_status(f"version {summary['version']} of {name} is on its way to {some_names(first)}")
     if held:
@@ -125,7 +135,7 @@ def print_summary(summary: dict[str, Any]) -> None:
     print_fields([(label, value) for label, value in fields.items() if value])
     columns: Columns = {
         "NODE": "node_name",
-        "STATE": lambda node: node["state"] + " (canary)" * node["canary"],
+        "STATE": _state_with_role,
         "VERSION": "version",
         "RESTARTS": "restarts",
         "SANDBOX": "sandbox",
@@ -188,6 +198,8 @@ def _notes(summary: dict[str, Any]) -> Iterator[str]:
             _DOWN_AFTER_ROLLBACK.format_map(summary)
             if is_down
             else explanations.get(node["state"]),
+            _is_held(node) and explanations[ResidentState.HELD],
+            node.get("left_out") and _LEFT_OUT.format_map(summary),
             explanations.get(node["code"]),
             node["error"] and f"last error: {node['error']}",
             *map(describe_problem, node["problems"]),
@@ -204,9 +216,23 @@ def _state(node: dict[str, Any]) -> ResidentState:
     return ResidentState.parse(node["state"])
 
 
+def _state_with_role(node: dict[str, Any]) -> str:
+    if node.get("left_out"):  # Release 0.9.0 sends neither this key nor "held".
+        return f"{node['state']} (taken out)"
+    return f"{node['state']} (canary)" if node["canary"] else str(node["state"])
+
+
+def _is_held(node: dict[str, Any]) -> bool:
+    return bool(node.get("held")) or _state(node) == ResidentState.HELD
+
+
+def _is_excluded(node: dict[str, Any]) -> bool:
+    return bool(node.get("left_out")) or _state(node) == ResidentState.TAKEN_OVER
+
+
 def _has_rejected(node: dict[str, Any], summary: dict[str, Any]) -> bool:
     """Return whether a node has rolled back, even if its earlier version is down too."""
-    is_behind = 0 < (node["version"] or 0) < summary["version"]
+    is_behind = 0 < (node["version"] or 0) < summary["version"] and not _is_held(node)
     return _state(node).shows_rollback(is_behind=is_behind)
 
 

@@ -79,6 +79,8 @@ SETTINGS: dict[str, Any] = {
     "every accelerator that works on this machine.",
     "allow_command": "Allow jobs to run arbitrary programs on this node, as your user and within "
     "--sandbox. Default: not allowed.",
+    "allow_takeover": "Allow any node to take over the resident programs here, with their folders, "
+    "if this node has no operator. Default: not allowed.",
     "python": "Path of a Python to offer to executors and scripts. Can be repeated. Default: only "
     "the daemon's own Python and those on its PATH.",
     "environments_max_mb": "Disk space for the cached Python environments and unpacked images of "

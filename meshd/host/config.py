@@ -183,6 +183,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether to run shards of kind `command`, which can execute any program as the daemon's user,
     within the limits of `sandbox`.
     """
+    allow_takeover: bool = False
+    """Whether any node may take over the resident programs here, with their folders. It matters
+    only without a certificate, since the nodes of one operator always may, and others never.
+    """
     python: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
     """Paths of Python interpreters to offer to jobs, besides the daemon's own and those on its
     PATH. Each takes the place of those with the same minor version.

@@ -33,6 +33,7 @@ from meshd.daemon.api.schema.residents import (
     ResidentSummary,
     ResidentVersion,
     StartResidentRequest,
+    StopResidentRequest,
     UpdateResidentRequest,
 )
 from meshd.daemon.context import DaemonContext
@@ -106,7 +107,9 @@ class ResidentsApi:
         spec = with_secrets(self._parse(request.spec), request.secrets)
         data = msgspec.msgpack.encode(spec)
         nodes = self._resolve(request.nodes)
-        body = StartResident(request.name, data, nodes, tuple(request.nodes))
+        body = StartResident(
+            request.name, data, nodes, tuple(request.nodes), takes_over=request.take_over
+        )
         return await self._order(body, spec)
 
     async def update(self, name: str, request: UpdateResidentRequest) -> ResidentSummary:
@@ -130,6 +133,7 @@ class ResidentsApi:
             on=tuple(request.nodes),
             updates=True,
             canaries=self._resolve(request.canaries),
+            named=self._resolve(text for text in request.nodes if "*" not in text),
         )
         summary = await self._order(body, spec)
         if request.spec and view.spec and (dropped := list(_dropped_settings(view.spec, spec))):
@@ -139,9 +143,15 @@ class ResidentsApi:
             )
         return summary
 
-    async def stop(self, name: str, request: EndResidentRequest) -> ResidentSummary:
-        """Stop a program on each node at its next contact, or only on this node."""
-        result = await self._context.ask(StopResident(name, request.here), RequestResult)
+    async def stop(self, name: str, request: StopResidentRequest) -> ResidentSummary:
+        """Stop a program on all or some of its nodes at their next contact, or only on this node.
+
+        Raises:
+            MeshError: "unknown-node" if a name or pattern matches none of the program's nodes.
+        """
+        nodes = [node for text in request.nodes or () for node in self._nodes_of(name, text)]
+        body = StopResident(name, request.here, tuple(nodes))
+        result = await self._context.ask(body, RequestResult)
         summary = self._summary(self._find(name, here=request.here))
         return replace(summary, warnings=list(result.warnings))
 
@@ -235,6 +245,15 @@ class ResidentsApi:
         )
         return tuple(dict.fromkeys(nodes))
 
+    def _nodes_of(self, name: str, text: str) -> list[NodeId]:
+        """Return the program's nodes that a name or pattern means, or else all that it means.
+
+        The result is never empty, since a stop without nodes would end the whole program.
+        """
+        matches = list(matching_nodes(self._context, text))
+        own = {each.node for each in self._find(name).nodes}
+        return [node for node in matches if node in own] or matches
+
     def _missing(self, view: ResidentView) -> list[NodeId]:
         """Return the living nodes that match a program's names and patterns, but lack it."""
         matches: set[NodeId] = set()
@@ -277,6 +296,8 @@ class ResidentsApi:
             state=view.state,
             version=view.version or None,
             canary=view.is_canary,
+            held=view.is_held,
+            left_out=view.is_left_out,
             restarts=view.restarts,
             error=view.error,
             sandbox=view.sandbox or None,
@@ -305,9 +326,13 @@ def _age_s(view: ResidentNodeView) -> float | None:
 
 def _status(view: ResidentView, nodes: list[ResidentNode]) -> ResidentStatus:
     """Sum up the states of a program's nodes, with the one that needs attention first."""
-    states = {ResidentState.parse(each.code or each.state) for each in nodes}
+    own = [each for each in nodes if each.state != ResidentState.TAKEN_OVER]
+    states = {ResidentState.parse(each.code or each.state) for each in own if not each.left_out}
+    states = states or {ResidentState.parse(each.state) for each in own}
     if view.is_removed:
         return "removing"
+    if nodes and not own:
+        return "taken-over"
     if all(state.is_stopped for state in states):
         return "stopped"
     if view.is_stopped or states == {ResidentState.STOPPING}:

@@ -15,6 +15,12 @@ from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import admit, decode_spec, lacking_setting
 from meshd.node.requests.procedure import Procedure
+from meshd.node.requests.resident_nodes import (
+    as_update_if_known,
+    check_leaving,
+    chosen_nodes,
+    takeover_warnings,
+)
 from meshd.node.requests.services import name_fault
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.job_keys import check_keys
@@ -53,9 +59,11 @@ def start(context: RequestContext, request: StartResident) -> Procedure[RequestR
     settings = given.resident or ResidentSpec()
     _check_services(settings)
     spec = replace(spec, resident=settings)
+    warnings += takeover_warnings(context, request)
+    request = as_update_if_known(context, request)
     rollout = _updated_rollout(context, request)
     present = rollout.members if rollout else []
-    nodes = tuple(dict.fromkeys((*present, *request.nodes)))
+    nodes = chosen_nodes(context, request, rollout)
     request = replace(request, spec=msgpack.encode(spec), nodes=nodes)
     _check_request(context, request)
     added = (node for node in nodes if node not in present and _is_named(context, request, node))
@@ -66,7 +74,7 @@ def start(context: RequestContext, request: StartResident) -> Procedure[RequestR
         if node in required or len(unable) == len(nodes):
             raise MeshError("no-candidates", message)
         warnings.append(message)  # An earlier choice of nodes must not block all later updates.
-    _check_room(context, request.name, required)
+    _check_room(context, request, required)
     able = [node for node in nodes if node not in unable]
     request = replace(request, nodes=tuple(able))
     if rollout is not None:
@@ -79,6 +87,10 @@ def start(context: RequestContext, request: StartResident) -> Procedure[RequestR
 
 def stop(context: RequestContext, request: StopResident) -> Procedure[RequestResult]:
     """Stop a program on each of its nodes at the next contact, or on this node at once."""
+    if request.nodes:
+        warnings = check_leaving(context, request)
+        yield ResidentCommanded(request)
+        return RequestResult(warnings=warnings)
     here = _is_local(context, request)
     yield ResidentCommanded(replace(request, here=here))
     return RequestResult(warnings=_namesake_warnings(context, request.name))
@@ -127,6 +139,7 @@ def _updated_rollout(context: RequestContext, request: StartResident) -> Rollout
     if request.updates and rollout is None:
         view = residents.find(name, context.clock.now())
         message = f"{name} was started by {context.names.name_of(view.origin)}; update it there"
+        message += f", or take it over with: meshd resident run {name} --take-over"
         if view.is_removed:
             message = f"{name} has been removed; start it again with: meshd resident run"
         raise NotFound("unknown-resident", message)
@@ -189,20 +202,29 @@ def _inability(context: RequestContext, node: NodeId, spec: JobSpec) -> str:
     return PlacementConstraints(router).permanent_check(spec, spec)(node)
 
 
-def _check_room(context: RequestContext, name: str, nodes: list[NodeId]) -> None:
+def _check_room(context: RequestContext, request: StartResident, nodes: list[NodeId]) -> None:
     """Refuse a program for which a node is known to have no room. Other nodes refuse it later."""
     residents = context.node.residents
+    name = request.name
     own_code = residents.member.room_refusal(context.me, name)
+    rollout = residents.origin.get(name)
+    has_claim = request.takes_over or (rollout is not None and rollout.row.order.takeover > 0)
+    if own_code == "resident-exists" and (has_claim or residents.member.has_orphan(name)):
+        own_code = ""
     if context.me in nodes and own_code == "resident-exists":
         advice = f"choose another name, or use: meshd resident stop {name} --here"
         raise MeshError("resident-exists", f"this node runs {name} for another node; {advice}")
     running = [each for each in residents.origin.rollouts.values() if each.goal == "run"]
     for node in nodes:
-        states = {each.name: each.state_of(node) for each in running if node in each.nodes}
+        states = {each.name: each.state_of(node) for each in running if _has(each, node)}
         count = sum(ResidentState.parse(state).counts_towards_limit for state in states.values())
         if name not in states and (count >= RESIDENTS_MAX or (node == context.me and own_code)):
             message = f"{context.names.name_of(node)} has {RESIDENTS_MAX} resident programs already"
             raise MeshError("resident-full", f"{message}; stop one with: meshd resident stop NAME")
+
+
+def _has(rollout: Rollout, node: NodeId) -> bool:
+    return node in rollout.nodes and not rollout.is_excluded(node)
 
 
 def _update_warnings(

@@ -130,6 +130,11 @@ class VersionHistory:
         return writes
 
     @property
+    def held(self) -> list[VersionRow]:
+        """The versions whose blobs are held, oldest first."""
+        return list(self._held.values())
+
+    @property
     def is_crowded(self) -> bool:
         """Whether the blob store is so full that earlier versions must give way."""
         return 0 < CROWDED_SHARE * self._store_bytes < self._pins.size_bytes

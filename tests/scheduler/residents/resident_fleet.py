@@ -25,12 +25,12 @@ COMMANDS = WorkPolicy(slots=1, kinds=("command",))
 class Fleet:
     """Runs the program "fire", whose versions are proven after 10 s, under all invariants."""
 
-    def __init__(self, options: WorldOptions | None = None) -> None:
+    def __init__(self, options: WorldOptions | None = None, allows_takeover: bool = True) -> None:
         physics = replace(options or WorldOptions(), allow_commands=True)
         self.world = World(1, start=1_000 * SECOND, physics=physics)
         self._numbers = count(1_000)
         for name in "abc":
-            self.world.add(name, work=COMMANDS)
+            self.world.add(name, work=replace(COMMANDS, allows_takeover=allows_takeover))
         self.world.start()
         for a, b in ("ba", "ca", "bc"):
             self.world.connect(a, b, LIGHT)
@@ -39,8 +39,8 @@ class Fleet:
     def wait(self, seconds: float) -> None:
         self.world.run_for(round(seconds * SECOND))
 
-    def ask(self, request: Any, at: str = "a") -> None:
-        """Make a request, and raise its refusal if there is one."""
+    def ask(self, request: Any, at: str = "a") -> tuple[str, ...]:
+        """Make a request and return its warnings, or raise its refusal."""
         node = self.world.node(at)
         effects = []
 
@@ -55,6 +55,7 @@ class Fleet:
         (answer,) = (each for each in effects if isinstance(each, RequestAnswered))
         if isinstance(answer.outcome, RequestRefusal):
             raise answer.outcome.as_error()
+        return answer.outcome.warnings
 
     def start(
         self,
@@ -68,7 +69,8 @@ class Fleet:
         text: str = "first",
         watchdog_s: float = 0,
         folder_mb: int = 4_096,
-    ) -> None:
+        takes_over: bool = False,
+    ) -> tuple[str, ...]:
         files = (File("fire.py", self.world.store(at, text.encode())),)
         settings = ResidentSpec(healthy_after_s=10, watchdog_s=watchdog_s)
         shard = ShardSpec(command=resident_command(behaviour))
@@ -77,7 +79,8 @@ class Fleet:
         spec = msgpack.encode(job)
         nodes = tuple(self.world.host(each).id for each in on)
         canaries = tuple(self.world.host(each).id for each in canary)
-        self.ask(StartResident(name, spec, nodes, tuple(on), updates, canaries), at)
+        request = StartResident(name, spec, nodes, tuple(on), updates, canaries, takes_over, nodes)
+        return self.ask(request, at)
 
     def update(self, text: str, behaviour: ResidentBehaviour = "good", **options: Any) -> None:
         self.start(behaviour, text=text, updates=True, **{"on": "", **options})

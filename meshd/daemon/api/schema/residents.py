@@ -11,7 +11,15 @@ from meshd.daemon.api.schema.base import JsonObject, NonEmpty, Request
 from meshd.daemon.api.schema.health import NodeProblem
 
 ResidentStatus: TypeAlias = Literal[
-    "starting", "updating", "running", "degraded", "rolled-back", "stopping", "stopped", "removing"
+    "starting",
+    "updating",
+    "running",
+    "degraded",
+    "rolled-back",
+    "stopping",
+    "stopped",
+    "removing",
+    "taken-over",
 ]
 """The state of a resident program on all of its nodes, in one word."""
 
@@ -29,6 +37,10 @@ class StartResidentRequest(Request, frozen=True):
     """
     secrets: dict[str, str | None] = msgspec.field(default_factory=dict)
     """Secret variables by name. Each needs a value, which no answer contains."""
+    take_over: bool = False
+    """Whether the nodes hand over the program that another node has started under this name, with
+    its folders, its user and its proven version.
+    """
 
 
 class UpdateResidentRequest(Request, frozen=True):
@@ -59,6 +71,15 @@ class EndResidentRequest(Request, frozen=True):
     """Whether only this node's copy is meant. That is always so if another node has started it."""
 
 
+class StopResidentRequest(EndResidentRequest, frozen=True):
+    """The scope of a request to stop a resident program."""
+
+    nodes: Annotated[list[NonEmpty], Meta(min_length=1)] | None = None
+    """Names or patterns of the only nodes to stop. They are taken out of the program and keep their
+    folders, until an update names them without a pattern.
+    """
+
+
 class ResidentLogsRequest(Request, frozen=True):
     """Query for the logs of a resident program."""
 
@@ -82,7 +103,8 @@ class ResidentNode(msgspec.Struct):
     """The node's name."""
     state: str
     """`held`, `ordered`, `fetching`, `proving`, `running`, `backoff`, `rolled-back`, `stopping`,
-    `stopped`, `stopped-locally`, `removing` or `missing`, or the error code of a refusal.
+    `stopped`, `stopped-locally`, `removing`, `missing` or `taken-over`, or the error code of a
+    refusal.
     """
     version: int | None
     """The version that the node runs or has last run; null if it has none."""
@@ -102,6 +124,10 @@ class ResidentNode(msgspec.Struct):
     """The node's problems, as far as this daemon knows them, each with the age of its report."""
     metrics: dict[str, float] = {}
     """The numbers that the program had set by the time of the report, since its last start."""
+    held: bool = False
+    """Whether the node waits for the canaries. If it fails meanwhile, `state` shows the failure."""
+    left_out: bool = False
+    """Whether the node has been taken out of the program, so that updates skip it."""
 
 
 class ResidentSummary(msgspec.Struct):
@@ -111,7 +137,8 @@ class ResidentSummary(msgspec.Struct):
     """The program's name."""
     status: ResidentStatus
     """`running` once every node has proven the latest version. `rolled-back` if a node has rejected
-    it, and `degraded` if a node does not run it for another reason than a rollout.
+    it, and `degraded` if a node does not run it for another reason than a rollout. Nodes that were
+    taken out or taken over do not count. It is `taken-over` if all of them obey other origins.
     """
     version: int
     """The latest version that was ordered, counted from 1."""
