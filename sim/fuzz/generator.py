@@ -20,7 +20,8 @@ These kinds of seeds are special:
   times their rate.
 - One in 3, except the first 1,000 of each million: larger and unequal budgets for transfers.
 - One in 3 below 3,000,000, except constellations and the first 140 of each million: a resident
-  program, with good and bad updates and stops.
+  program, with good and bad updates and stops. Most also get takeovers, reverts and nodes that are
+  taken out.
 - One in 4, except fleets and 4,000,000 to 5,999,999: disks that are full, locked or hanging.
 - 500,000 to 999,999: restores from backups.
 - 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
@@ -72,7 +73,7 @@ from sim.fuzz.passes import PassScenario
 from sim.fuzz.recovery_time import RECOVERY_S as RECOVERY_S
 from sim.fuzz.recovery_time import with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
-from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_residents
+from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_fleet_changes, with_residents
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
 from sim.fuzz.sick_disks import with_sick_disks
 from sim.fuzz.silences import SILENCE_SEEDS, silence_scenario
@@ -148,6 +149,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         scenario = with_budgets(random_stream(seed, "budgets"), scenario)
     if seed % CLUSTER_FIRST_SEED >= RESIDENTS_FIRST_SEED and seed < CHAIN_SEEDS.start:
         scenario = with_residents(random_stream(seed, "residents"), scenario)
+        scenario = with_fleet_changes(random_stream(seed, "fleet changes"), scenario)
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
 
 

@@ -13,10 +13,12 @@ from sim.faults.registry import format_seconds
 from sim.scenario.actions import (
     Action,
     Pause,
+    RevertResidentAction,
     StartResidentAction,
     StopResidentAction,
     UpdateResidentAction,
 )
+from sim.scenario.node_selection import as_names
 from sim.scenario.schema import Scenario
 
 RESIDENTS_FIRST_SEED = 140
@@ -33,6 +35,9 @@ PROVING_MAX_S = 20
 
 PAUSED_SHARE = 1 / 2
 """Probability that a node is paused while it tries an update that crashes."""
+
+FLEET_CHANGES_SHARE = 2 / 3
+"""Probability that a program is also taken over, reverted, or loses some of its nodes."""
 
 
 def with_residents(rng: Random, scenario: Scenario) -> Scenario:
@@ -60,6 +65,39 @@ def with_residents(rng: Random, scenario: Scenario) -> Scenario:
     for update in [each for each in actions if isinstance(each, UpdateResidentAction)]:
         if update.behaviour == "crash" and rng.random() < PAUSED_SHARE:
             actions += _pause_in_trial(rng, update, nodes, busy_s)
+    return replace(scenario, timeline=(*scenario.timeline, *actions))
+
+
+def with_fleet_changes(rng: Random, scenario: Scenario) -> Scenario:
+    """Return the scenario, perhaps with takeovers, reverts and nodes that leave its program."""
+    start = next((a for a in scenario.timeline if isinstance(a, StartResidentAction)), None)
+    if start is None or scenario.liveness is None or rng.random() >= FLEET_CHANGES_SHARE:
+        return scenario
+    start_s = parse_duration(start.at) / SECOND
+    busy_s = parse_duration(scenario.liveness.at) / SECOND
+    fleet = scenario.members[:: scenario.node.operators or 1]
+    nodes = as_names(start.on)
+    origins = [start.source]
+    actions: list[Action] = []
+    for at_s in sorted(rng.uniform(start_s, busy_s - 2) for _ in range(rng.randint(2, 4))):
+        at = format_seconds(at_s)
+        source = rng.choice((origins[-1], rng.choice(origins)))
+        some = tuple(rng.sample(nodes, rng.randint(1, len(nodes))))
+        change = rng.choice(("take over", "take over", "take out", "revert"))
+        if change == "take over":  # Two that nearly coincide may arrive in either order.
+            for delay_s in (0, rng.choice((0.001, 0.02, 1)))[: rng.randint(1, 2)]:
+                origins.append(rng.choice(some if delay_s else fleet))
+                keys = _version(rng, busy_s, is_good=rng.random() < 0.7)
+                keys |= {"on": some, "take_over": True, "at": format_seconds(at_s + delay_s)}
+                actions.append(StartResidentAction(source=origins[-1], **keys))
+        elif change == "revert":
+            actions.append(RevertResidentAction(source=source, version=1, at=at))
+        else:
+            actions.append(StopResidentAction(source=source, on=some[:1], at=at))
+            if rng.random() < 0.5:
+                later = format_seconds(rng.uniform(at_s, busy_s - 1))
+                keys = _version(rng, busy_s, is_good=True)
+                actions.append(UpdateResidentAction(source=source, on=some[:1], at=later, **keys))
     return replace(scenario, timeline=(*scenario.timeline, *actions))
 
 

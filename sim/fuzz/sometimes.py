@@ -78,6 +78,8 @@ SOMETIMES = (
     "a resident program was updated",
     "a resident program was rolled back",
     "a resident program was stopped",
+    "a resident program was taken over",
+    "a node was taken out of a resident program",
     "an update was held behind its canary",
     # executors
     "a worker was lost with unanswered calls",

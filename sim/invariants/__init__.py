@@ -79,6 +79,7 @@ from sim.invariants.standing import StandingResults
 from sim.invariants.standing_outcomes import StandingOutcomes
 from sim.invariants.storage import DamageContainment, StoreLimits
 from sim.invariants.survival import OrphanedResults
+from sim.invariants.takeovers import ResidentTakeovers
 
 INVARIANTS: tuple[type[Invariant], ...] = (
     ForwardingRules,
@@ -118,6 +119,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     StandingOutcomes,
     SingleResidents,
     ResidentRollouts,
+    ResidentTakeovers,
     FinalRevocations,
     RevokedJobs,
     RemovedJobs,

@@ -187,6 +187,7 @@ def roots_of(node: Node) -> Counter[Cid]:
         roots += [duty.program, *(result.cids for result in duty.results)]
         roots += ([task.input] for task in duty.tasks if duty.is_unfinished(task.task))
     roots += (rollout.cids for rollout in node.residents.origin.rollouts.values())
+    roots += (version.spec.cids for version in node.residents.origin.history.held)
     roots += (copy.row.cids for copy in node.residents.member.installed())
     roots += ([cid] for cid in node.recovery.pins())
     roots.append([each.listed.cid for each in node.sky.held()])

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from typing import TypeAlias
 
 from meshd.base.pauses import STALL_NS
 from meshd.core import (
@@ -17,8 +18,9 @@ from meshd.core import (
     ResidentStarted,
     RunResident,
 )
-from meshd.core.residents import ResidentView, StopResident
+from meshd.core.residents import ResidentNodeView, ResidentView, StopResident
 from meshd.host.adapters.clock import STEP_MIN_NS
+from meshd.scheduler.residents.copy_rows import Version
 from protocols.resident import ResidentState
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 from sim.engine.disk_loss import DiskLoss
@@ -48,6 +50,9 @@ UNNOTICED_NS = STALL_NS + STEP_MIN_NS
 
 TRIALS_MAX = 3
 """Number of failures after which the manual promises the rollback of an unproven version."""
+
+_Edition: TypeAlias = tuple[int, tuple[Cid, ...]]
+"""A version's number and files. The number alone is not enough, as each origin counts from 1."""
 
 
 class SingleResidents(Invariant):
@@ -80,9 +85,9 @@ class _History:
 
     latest: RunResident
     is_alive: bool = True
-    starts: Counter[int] = field(default_factory=Counter)
+    starts: Counter[_Edition] = field(default_factory=Counter)
     """The number of times that each version was started."""
-    proven: set[int] = field(default_factory=set)
+    proven: set[_Edition] = field(default_factory=set)
     on_trial_since: Instant | None = None
     """The true time at which the latest run began, while that may still prove its version."""
     clock_rate: float = 1.0
@@ -106,7 +111,7 @@ class ResidentRollouts(Invariant):
         """The nodes at which a user has stopped a program, each with that program's name."""
         self._forgetful: set[NodeId] = set()
         """The nodes whose disks have been wiped or restored."""
-        self._kept_ns: Counter[tuple[NodeId, str, int]] = Counter()
+        self._kept_ns: Counter[tuple[NodeId, str, _Edition]] = Counter()
         """The time that runs had worked at orderly shutdowns, by node, program and version."""
         self._is_lost: Callable[[Iterable[Cid]], bool] = lambda cids: False
         """A test of whether a waiver excuses the lack of some files, which recovery sets."""
@@ -121,7 +126,7 @@ class ResidentRollouts(Invariant):
         history.latest = effect
         history.is_alive = True
         history.on_trial_since = None
-        history.starts[effect.version] += 1
+        history.starts[_edition_run(effect)] += 1
 
     def after_event(self, host: Host, step: Step) -> None:
         for performed in host.running.requests.performed:
@@ -133,9 +138,11 @@ class ResidentRollouts(Invariant):
             self._check_proof(host, history, step)
             if isinstance(step.event, ResidentEnded) and step.event.run == history.latest.run:
                 history.is_alive = False
-        for copy in host.running.residents.member.views(step.local_time) if histories else ():
-            if copy.nodes[0].state == ResidentState.RUNNING and copy.name in histories:
-                histories[copy.name].proven.add(copy.nodes[0].version)
+        member = host.running.residents.member
+        for copy in member.views(step.local_time) if histories else ():
+            current = member.copies[copy.origin, copy.name].row.current
+            if copy.nodes[0].state == ResidentState.RUNNING and copy.name in histories and current:
+                histories[copy.name].proven.add(_edition_of(current))
 
     def _check_proof(self, host: Host, history: _History, step: Step) -> None:
         """Check that a run has worked for long enough, if its node has just accepted it."""
@@ -147,7 +154,7 @@ class ResidentRollouts(Invariant):
             return
         rate = (host.local_time(step.now + SECOND) - host.local_time(step.now)) / SECOND
         history.clock_rate = max(history.clock_rate, rate)
-        key = (host.id, run.program, run.version)
+        key = (host.id, run.program, _edition_run(run))
         true_ns = _worked_ns(run, step.now - history.on_trial_since)
         worked_ns = self._kept_ns[key] + round(true_ns * history.clock_rate)
         if is_proven:
@@ -180,7 +187,24 @@ class ResidentRollouts(Invariant):
                 is_held = not self._have_canaries_proven(order, living)
                 for node in (each for each in order.nodes if each.node in living):
                     own = copies.get((node.node, origin.id, order.name))
-                    self._check_order(living[node.node], order, own, is_held and not node.is_canary)
+                    if not self._is_excused(living[node.node], order, node, own):
+                        waits = is_held and not node.is_canary
+                        self._check_order(living[node.node], order, own, waits)
+
+    def _is_excused(
+        self, host: Host, order: ResidentView, shown: ResidentNodeView, copy: ResidentView | None
+    ) -> bool:
+        """Return whether a node need not run a program, because it was taken out or taken over."""
+        if copy is None and shown.state == ResidentState.TAKEN_OVER:
+            return True
+        if shown.is_left_out:
+            is_over = copy is None or ResidentState.parse(copy.nodes[0].state).is_stopped
+            require(is_over, "a node that is taken out ends its copy", host.name, shown)
+            self.reached["a node was taken out of a resident program"] += 1
+            return True
+        rows = (each.row for each in host.running.residents.member.installed())
+        has_new_origin = any(row.name == order.name and row.takeover for row in rows)
+        return copy is None and has_new_origin and shown.state == "resident-exists"
 
     def _check_copy(self, host: Host, copy: ResidentView, is_revoked: bool) -> None:
         """Check that a node's processes fit its state, and that it keeps no failing version."""
@@ -199,7 +223,7 @@ class ResidentRollouts(Invariant):
                 "a running program has a process",
                 *about,
             )
-            version = history.latest.version
+            version = _edition_run(history.latest)
             is_failing = version not in history.proven and history.starts[version] > TRIALS_MAX
             if is_failing and history.proven:
                 require(
@@ -208,11 +232,14 @@ class ResidentRollouts(Invariant):
 
     def _have_canaries_proven(self, order: ResidentView, living: dict[NodeId, Host]) -> bool:
         """Return whether all canaries have proven the ordered version, and can report that."""
-        for canary in (each.node for each in order.nodes if each.is_canary):
-            history = self._histories[canary].get(order.name)
-            if canary not in living or history is None or order.version not in history.proven:
+        canaries = [each for each in order.nodes if each.is_canary]
+        for canary in canaries:
+            history = self._histories[canary.node].get(order.name)
+            if canary.node not in living or canary.state == ResidentState.TAKEN_OVER or not history:
                 return False
-        return True
+            if not any(_is_ordered(edition, order) for edition in history.proven):
+                return False
+        return bool(canaries) or not any(each.is_held for each in order.nodes)
 
     def _check_order(
         self, host: Host, order: ResidentView, copy: ResidentView | None, is_held: bool
@@ -221,6 +248,7 @@ class ResidentRollouts(Invariant):
         state = copy.nodes[0].state if copy else "absent"
         about = host.name, order.name, order.version, copy and copy.nodes[0]
         history = self._histories[host.id].get(order.name)
+        latest = _edition_run(history.latest) if history else None
         if order.is_stopped:
             is_over = copy is None or ResidentState.parse(state).is_stopped
             require(is_over, "a stop reaches every node of a resident program", *about)
@@ -229,7 +257,7 @@ class ResidentRollouts(Invariant):
             and (host.id, order.name) in self._stops
         ):
             return
-        elif history and _is_ordered(history.latest, order) and state != ResidentState.STOPPED:
+        elif latest and _is_ordered(latest, order) and state != ResidentState.STOPPED:
             self.reached["a resident program ended on the ordered version"] += 1
         elif history and copy and copy.version == order.version and self._has_rejected(host, copy):
             self.reached["a resident program was rolled back"] += 1
@@ -246,14 +274,15 @@ class ResidentRollouts(Invariant):
             return False
         if host.id in self._forgetful:  # Its trials may have come before its backup.
             return host.running.residents.member.copies[copy.origin, copy.name].row.is_rejected
-        return copy.version in history.starts and history.latest.version in history.proven
+        was_tried = any(_is_ordered(edition, copy) for edition in history.starts)
+        return was_tried and _edition_run(history.latest) in history.proven
 
 
 def _is_proven_at(host: Host, run: RunResident) -> bool:
     """Return whether a node takes the version of a run to be proven."""
     rows = (copy.row for copy in host.running.residents.member.installed())
     proven = next((row.proven for row in rows if row.program == run.program), None)
-    return proven is not None and proven.number == run.version
+    return proven is not None and _edition_of(proven) == _edition_run(run)
 
 
 def _worked_ns(run: RunResident, age_ns: Duration) -> Duration:
@@ -273,7 +302,15 @@ def _files_of(host: Host, copy: ResidentView) -> Iterable[Cid]:
     return host.running.residents.member.copies[copy.origin, copy.name].row.cids
 
 
-def _is_ordered(process: RunResident, order: ResidentView) -> bool:
-    """Return whether a process has the number and the files of the ordered version."""
-    has_files = order.spec is None or set(process.shard.cids) <= set(order.spec.cids)
-    return process.version == order.version and has_files
+def _edition_of(version: Version) -> _Edition:
+    return version.number, tuple(file.cid for file in version.spec.files)
+
+
+def _edition_run(run: RunResident) -> _Edition:
+    return run.version, tuple(cid for _, cid in run.shard.files)
+
+
+def _is_ordered(edition: _Edition, order: ResidentView) -> bool:
+    """Return whether a version has the number and the files of the ordered one."""
+    number, files = edition
+    return number == order.version and (order.spec is None or set(files) <= set(order.spec.cids))

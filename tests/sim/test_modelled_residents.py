@@ -36,6 +36,14 @@ REJECTED = {"a resident program was rolled back": 1, "an update was held behind 
         (UPDATE | {"behaviour": "fill", "folder_mb": 10}, REJECTED),
         ({"do": "stop-resident", "at": "5s", "from": "g"}, {"a resident program was stopped": 2}),
         ({"do": "stop-resident", "at": "5s", "from": "a"}, {"a resident program was stopped": 1}),
+        (
+            {"do": "stop-resident", "at": "5s", "from": "g", "on": "a"},
+            {"a node was taken out of a resident program": 1},
+        ),
+        (
+            START | {"at": "5s", "from": "a", "take_over": True},
+            {"a resident program was taken over": 2},
+        ),
     ],
 )
 def test_a_program_ends_as_its_orders_and_its_behaviour_demand(action, ending):
@@ -43,6 +51,18 @@ def test_a_program_ends_as_its_orders_and_its_behaviour_demand(action, ending):
     result = run_scenario(scenario_from_mapping(STAR | keys), seed=1)
     assert result.details == ""
     assert {label: result.reached.get(label) for label in ending} == ending
+
+
+def test_a_revert_orders_the_files_of_an_earlier_version_under_a_new_number():
+    with Simulation(STAR | {"timeline": [START, UPDATE]}) as mesh:
+        mesh.run_for(20)
+        mesh.do("revert-resident", source="g", version=1)
+        mesh.run_for(20)
+        world = mesh._run.mesh.world
+        first, second, _ = world.node("g").residents.origin.history.versions["resident"]
+        [copy] = world.node("a").residents.member.installed()
+        assert copy.row.current.number == 3
+        assert copy.row.current.spec == first.spec != second.spec
 
 
 def test_a_simulation_must_declare_that_it_starts_a_modelled_program():

@@ -65,6 +65,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "standing": [STANDING],
     "start-resident": [RESIDENT],
     "update-resident": [RESIDENT, {"do": "update-resident", "from": "a", "canary": "b*"}],
+    "revert-resident": [RESIDENT, {"do": "revert-resident", "from": "a", "version": 1}],
     "stop-resident": [RESIDENT, {"do": "stop-resident", "from": "a"}],
     "publish": [STANDING, {"do": "publish", "from": "b", "name": "x"}],
     "publish-sky": [{"do": "publish-sky", "from": "London", "stations": "Paris"}],

@@ -60,9 +60,11 @@ ALWAYS_USED = {
     " release",
     "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes remove_files"
     " replace",
-    "start-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb",
+    "start-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb"
+    " take_over",
     "update-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb",
-    "stop-resident": "name",
+    "revert-resident": "name canary",
+    "stop-resident": "name on",
     "fill-disk": "how",
     "flip-bit": "blob name",
     "reboot": "by down",

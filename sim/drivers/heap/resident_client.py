@@ -1,4 +1,4 @@
-"""The simulated operator who starts, updates and stops modelled resident programs."""
+"""The simulated operator who starts, updates, reverts and stops modelled resident programs."""
 
 from __future__ import annotations
 
@@ -11,14 +11,20 @@ from protocols.types import NodeId
 from sim.engine.repeated_bytes import cid_of_compacted
 from sim.engine.requests import ClientRequest
 from sim.scenario.actions import NodeSelector
-from sim.scenario.actions.residents import ResidentAction, StopResidentAction, UpdateResidentAction
+from sim.scenario.actions.residents import (
+    ResidentAction,
+    RevertResidentAction,
+    StartResidentAction,
+    StopResidentAction,
+    UpdateResidentAction,
+)
 from sim.scenario.node_selection import as_names
 from sim.scenario.workload import modelled_resident
 from sim.world import World
 
 
 class ResidentClient:
-    """Performs the actions `start-resident`, `update-resident` and `stop-resident`."""
+    """Performs the timeline's actions on resident programs."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -29,7 +35,11 @@ class ResidentClient:
         world = self._world
         subject = f"`{action.__struct_config__.tag}` of {action.name}"
         if isinstance(action, StopResidentAction):
-            world.requests.ask(ClientRequest(action.source, StopResident(action.name), subject))
+            stop = StopResident(action.name, nodes=self._ids(action.on))
+            world.requests.ask(ClientRequest(action.source, stop, subject))
+            return
+        if isinstance(action, RevertResidentAction):
+            self._revert(action, subject)
             return
         spec, program = modelled_resident(world.seed, action, next(self._builds))
         body = StartResident(
@@ -38,12 +48,27 @@ class ResidentClient:
             self._ids(action.on),
             updates=isinstance(action, UpdateResidentAction),
             canaries=self._ids(action.canary),
+            takes_over=isinstance(action, StartResidentAction) and action.take_over,
+            named=self._ids(action.on),
         )
         origin = world.host(action.source)
         world.introduce(origin, body.nodes)
         world.look_up(origin, as_names(action.on or ()))
         request = ClientRequest(action.source, body, subject)
         world.requests.ask(request, blobs={cid_of_compacted(program): program})
+
+    def _revert(self, action: RevertResidentAction, subject: str) -> None:
+        """Order a version from the origin's history again, as a daemon's handler does."""
+        node = self._world.host(action.source).node
+        versions = node.residents.origin.history.versions.get(action.name, []) if node else []
+        specs = {each.number: each.spec for each in versions}
+        if action.version not in specs:
+            reason = f"{action.source} is down, or has no version {action.version} on record"
+            self._world.recorder.warn(f"{subject} was skipped: {reason}")
+            return
+        spec = msgpack.encode(specs[action.version])
+        body = StartResident(action.name, spec, (), updates=True, canaries=self._ids(action.canary))
+        self._world.requests.ask(ClientRequest(action.source, body, subject))
 
     def _ids(self, nodes: NodeSelector) -> tuple[NodeId, ...]:
         return tuple(self._world.host(name).id for name in as_names(nodes or ()))

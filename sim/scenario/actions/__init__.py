@@ -65,6 +65,7 @@ from sim.scenario.actions.operations import (
 )
 from sim.scenario.actions.residents import ResidentAction as ResidentAction
 from sim.scenario.actions.residents import (
+    RevertResidentAction,
     StartResidentAction,
     StopResidentAction,
     UpdateResidentAction,
@@ -134,6 +135,7 @@ __all__ = [
     "RestoreBackup",
     "Resume",
     "Retry",
+    "RevertResidentAction",
     "Revoke",
     "Rollback",
     "Send",

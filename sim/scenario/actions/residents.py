@@ -1,4 +1,4 @@
-"""The timeline actions that start, update and stop modelled resident programs."""
+"""The timeline actions that start, update, revert and stop modelled resident programs."""
 
 from __future__ import annotations
 
@@ -44,13 +44,15 @@ class StartResidentAction(ResidentVersionAction, frozen=True, kw_only=True, tag=
 
     on: NodeSelector
     """The nodes that are to run the program."""
+    take_over: bool = False
+    """Whether the nodes hand over the program that another node has started, with its folders."""
 
 
 class UpdateResidentAction(ResidentVersionAction, frozen=True, kw_only=True, tag="update-resident"):
     """An action that orders a resident program's next version, like `meshd resident update`."""
 
     on: NodeSelector = ()
-    """Further nodes that are to run the program."""
+    """Further nodes that are to run the program, or nodes that return after being taken out."""
 
 
 class StopResidentAction(_ResidentAction, frozen=True, kw_only=True, tag="stop-resident"):
@@ -59,5 +61,19 @@ class StopResidentAction(_ResidentAction, frozen=True, kw_only=True, tag="stop-r
     At a node other than the one that has started the program, it stops only that node's copy.
     """
 
+    on: NodeSelector = ()
+    """The only nodes to stop, which are taken out of the program. By default, all stop."""
 
-ResidentAction: TypeAlias = StartResidentAction | UpdateResidentAction | StopResidentAction
+
+class RevertResidentAction(_ResidentAction, frozen=True, kw_only=True, tag="revert-resident"):
+    """An action that orders an earlier version again, like `meshd resident revert`."""
+
+    version: Annotated[int, Meta(ge=1)]
+    """The number of a version in the program's history."""
+    canary: NodeSelector = ()
+    """The nodes that must prove the version first. By default, the origin chooses one."""
+
+
+ResidentAction: TypeAlias = (
+    StartResidentAction | UpdateResidentAction | RevertResidentAction | StopResidentAction
+)
