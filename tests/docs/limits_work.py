@@ -147,6 +147,8 @@ JOBS = (
         "",
         "bad-job",
     ),
+    Limit("metrics of one resident program", "protocols:METRICS_MAX", "", "bad-request"),
+    Limit("characters in a metric's name", "protocols:METRIC_NAME_CHARS_MAX", "", "bad-request"),
     Limit(
         "ports of one resident program",
         "protocols:RESIDENT_PORTS_MAX",

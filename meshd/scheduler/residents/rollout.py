@@ -70,6 +70,12 @@ class NodeRow(msgspec.Struct, array_like=True):
     def persist(self) -> Persist:
         return Persist(self.key, msgpack.encode(self))
 
+    def owe_removal(self) -> None:
+        """Mark the node's copy as removed, so that no namesake is shown with its metrics."""
+        self.owes_removal = True
+        if self.report is not None:
+            self.report = replace(self.report, metrics={})
+
 
 NODE_ROW = RowKind("resident-node/", packed(NodeRow), RowPolicy.SOFT_STATE)
 """A `NodeRow`. The program's name and the node follow the prefix."""
@@ -219,7 +225,7 @@ class Rollout:
         self.row.removed_at = self.row.order.stamp
         for member in self.nodes.values():
             member.chosen_at = 0
-            member.owes_removal = True
+            member.owe_removal()
 
     def _command(self, order: ResidentOrder) -> None:
         """Take a user's order, with a stamp above the last even if the clock has gone back."""
@@ -257,7 +263,7 @@ class Rollout:
         if report.stamp > row.removed_at or report.state == ResidentState.REMOVED:
             member.owes_removal &= report.stamp < row.removed_at
         elif report.goal is not None and row.removed_at:
-            member.owes_removal = True
+            member.owe_removal()
         if row.canaries and all(map(self._has_proven, row.canaries)):
             row.previous = None
         if row.earlier and all(map(self._has_proven, self.nodes)):
