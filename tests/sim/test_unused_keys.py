@@ -35,7 +35,7 @@ ALWAYS_USED = {
     "liveness": "at within overtime",
     "send": "size_bytes lifetime durable",
     "ping": "size_bytes lifetime",
-    "post": "size_bytes stream lifetime",
+    "post": "size_bytes stream lifetime urgent",
     "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
     " workflow published user cores memory_mb speculate publish publish_copies partial"
