@@ -147,6 +147,9 @@ V9_FEATURES = frozenset({"job.resident"})
 V10 = "v10"
 """Feature of a node of release 0.10.0 or later."""
 
+V10_FEATURES = frozenset({"job.beside", "job.inline_blobs"})
+"""The features of the job fields that release 0.10.0 added, for which `V10` stands."""
+
 OLDEST_PEER = V9
 """Feature of the oldest release whose nodes get work. Older ones only link and relay."""
 
@@ -239,7 +242,9 @@ NODE_FEATURES = (
     WORKERS_2,
     SHARD_BATCHES,
     *sorted(
-        _JOB_FEATURES - JOBS_3_FEATURES - V4_FEATURES - V5_FEATURES - V6_FEATURES - V9_FEATURES
+        _JOB_FEATURES.difference(
+            JOBS_3_FEATURES, V4_FEATURES, V5_FEATURES, V6_FEATURES, V9_FEATURES, V10_FEATURES
+        )
     ),
     JOBS_3,
     V4,
@@ -264,6 +269,8 @@ def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[
         listed |= V6_FEATURES
     if V9 in listed:
         listed |= V9_FEATURES
+    if V10 in listed:
+        listed |= V10_FEATURES
     return wanted - listed - JOBS_3_FEATURES if JOBS_3 in listed else wanted - listed
 
 

@@ -167,7 +167,14 @@ def run_job(
     submit = _submit_stdin if options.stdin else _submit
     with naming_options(keys):
         accepted, live = submit(client, keys, submission, complete)
-    if options.detach:
+    follow_job(client, accepted, live=live, detach=options.detach, json=json)
+
+
+def follow_job(
+    client: Client, accepted: dict[str, Any], *, live: bool, detach: bool, json: bool
+) -> None:
+    """Print the output of a job that has just been accepted or, with `detach`, only its id."""
+    if detach:
         print_result(accepted, accepted["job"], json)
         print_status(f"accepted; follow it with: meshd job watch {accepted['job']}")
     else:

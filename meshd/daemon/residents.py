@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import socket
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,6 +18,7 @@ from meshd.core import (
     ResidentLoadChanged,
     RunResident,
 )
+from meshd.core.effects import ProgramAccess
 from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.api.program_channel import serve_channel
@@ -22,7 +26,8 @@ from meshd.daemon.node_ports import ResidentOrder
 from meshd.host.adapters.home_folder import resident_folder
 from meshd.host.adapters.owner_files import record_owner
 from meshd.host.adapters.terminal import print_warning
-from meshd.host.workers.resident_folders import delete_folder
+from meshd.host.workers.pipe import LentFiles
+from meshd.host.workers.resident_folders import create_folder, delete_folder
 from meshd.host.workers.resident_process import ResidentHost, ResidentProcess, cannot_run
 
 if TYPE_CHECKING:
@@ -59,6 +64,9 @@ class ResidentRunner:
         self._loads: dict[str, float] = {}
         self._deletions: dict[str, trio.Event] = {}
         """The end of each deletion of a folder that is in progress, by its program's key."""
+        self._loans: Counter[str] = Counter()
+        """The number of commands that run in each program's folder."""
+        self._returned = trio.lowlevel.ParkingLot()
 
     def perform(self, order: ResidentOrder) -> None:
         """Begin to carry out an order of the node, and return at once."""
@@ -73,6 +81,25 @@ class ResidentRunner:
             case DeleteResidentFolder(program=program) if program not in self._deletions:
                 self._deletions[program] = trio.Event()
                 self._nursery.start_soon(self._delete, program)
+
+    @asynccontextmanager
+    async def lend(self, program: ProgramAccess) -> AsyncIterator[LentFiles]:
+        """Lend a command a program's folder, and a channel of its own with the program's rights."""
+        identity = ProgramIdentity(program.key, program.name, program.ports, "", program.services)
+        folder = resident_folder(self._home, program.key).resolve()
+        ours, theirs = socket.socketpair()
+        self._loans[program.key] += 1
+        try:
+            with ours, theirs:
+                await self._guard.ready.wait()
+                await trio.to_thread.run_sync(create_folder, folder)
+                async with trio.open_nursery() as helpers:
+                    helpers.start_soon(self._serve, identity, ours)
+                    yield LentFiles(bytes(folder), theirs.fileno())
+                    helpers.cancel_scope.cancel()
+        finally:
+            self._loans -= Counter([program.key])
+            self._returned.unpark_all()
 
     def stop_all(self) -> None:
         """Send every program its stop signal, even if a full disk holds back the node's orders."""
@@ -92,7 +119,7 @@ class ResidentRunner:
         else:
             with ours, theirs:
                 async with trio.open_nursery() as helpers:
-                    helpers.start_soon(self._serve, order, ours)
+                    helpers.start_soon(self._serve, ProgramIdentity.of(order), ours)
                     helpers.start_soon(self._measure, order.run)
                     message = await self.processes[order.run].run(theirs.fileno())
                     helpers.cancel_scope.cancel()
@@ -101,8 +128,8 @@ class ResidentRunner:
             self._post_load()
         self._host.post(ResidentEnded(order.run, message, code))
 
-    async def _serve(self, order: RunResident, channel: socket.socket) -> None:
-        self._guard.act_for_program(ProgramIdentity.of(order))
+    async def _serve(self, program: ProgramIdentity, channel: socket.socket) -> None:
+        self._guard.act_for_program(program)
         await serve_channel(self._app, channel)
 
     async def _measure(self, run: str) -> None:
@@ -120,6 +147,8 @@ class ResidentRunner:
 
     async def _delete(self, program: str) -> None:
         folder = resident_folder(self._home, program)
+        while self._loans[program]:
+            await self._returned.park()
         try:
             await trio.to_thread.run_sync(delete_folder, folder)
         except (OSError, RecursionError) as error:

@@ -94,6 +94,7 @@ from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.recovery.recovery import JobRecovery
 from meshd.scheduler.residents.history import VersionHistory
+from meshd.scheduler.residents.hosted import hosted_programs
 from meshd.scheduler.residents.residents import Residents
 from meshd.scheduler.services.calls import ServiceCalls
 from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
@@ -367,6 +368,7 @@ class Node:
         )
         history = VersionHistory(self.blobs.pins, self.config.store_bytes)
         self.residents = Residents(context, self.trust, self.config.work, history)
+        self.scheduler.runner.beside.programs = partial(hosted_programs, self.residents.member)
         self.publications = Publications(
             context, self.scheduler, self.files, self.listings, self._expects_peers
         )

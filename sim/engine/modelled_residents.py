@@ -63,7 +63,7 @@ class ModelledResidents:
             case EndResident(run=run) if run in processes:
                 processes[run].terminate()
             case DeleteResidentFolder(program=program):
-                _set_use(self._simulator, host, program, None)
+                set_folder_use(self._simulator, host, program, None)
                 return False  # A user's function has real files too.
             case _:
                 return False
@@ -72,7 +72,7 @@ class ModelledResidents:
     def on_wiped(self, host: Host) -> None:
         """Forget the folders of a host whose disk has been erased."""
         for program in list(host.disk.programs.folders):
-            _set_use(self._simulator, host, program, None)
+            set_folder_use(self._simulator, host, program, None)
 
     def on_killed(self, host: Host) -> None:
         """End the processes of a host whose node has crashed."""
@@ -96,7 +96,7 @@ class FolderWatch:
 
     def check(self, use: FolderUse) -> tuple[str, str] | None:
         """Record what the folder holds. Return a message and a code if the program must end."""
-        _set_use(self._simulator, self._host, self._program, use)
+        set_folder_use(self._simulator, self._host, self._program, use)
         try:
             self._quota.check(use, self._host.disk.programs.free_bytes)
         except MeshError as error:
@@ -104,7 +104,7 @@ class FolderWatch:
         return None
 
 
-def _set_use(simulator: Simulator, host: Host, program: str, use: FolderUse | None) -> None:
+def set_folder_use(simulator: Simulator, host: Host, program: str, use: FolderUse | None) -> None:
     """Change or delete a folder. A disk that this fills refuses blobs, but still commits rows."""
     space = host.disk.programs
     was_full = space.free_bytes < FREE_BYTES_MIN

@@ -10,11 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from pathlib import Path
 from typing import NamedTuple
 
 from meshd.base.python_version import python_version
 from meshd.core import RunShard, ShardFinished, ShardLogged
 from meshd.node.node import NodeConfig
+from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
 from protocols.features import PYTHON
 from protocols.types import SECOND, Cid, Duration
@@ -33,6 +35,8 @@ class ProgramOrder:
     """The content of each blob that the shard needs."""
     corruption: str = ""
     """The seed that selects a bit to flip in the output, or "" if the output is to be correct."""
+    folder: Path | None = None
+    """The folder of the resident program beside which a command runs, or None."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +48,8 @@ class ProgramResult:
     logs: tuple[ShardLogged, ...] = ()
     blobs: Mapping[Cid, bytes] = field(default_factory=dict)
     """The content of each blob that `finished` names. The output comes last."""
+    needs_room: bool = True
+    """Whether a full disk refuses the blobs, which a daemon would otherwise keep in memory."""
 
 
 RunProgram = Callable[[ProgramOrder], ProgramResult]
@@ -86,6 +92,8 @@ class ProgramWorkers(HostWorkers):
         for log in result.logs:
             if self.runs.get(shard.run) == number:  # Any event may crash the node.
                 self._deliver(log)
+        if shard.beside and _is_small(result):
+            result = replace(result, needs_room=False)
         hung_ns = max(0, result.finished.wall_ns - took_ns)
         self._call_after(hung_ns, self._end, number, result, took_ns + hung_ns)
 
@@ -102,9 +110,10 @@ class ProgramWorkers(HostWorkers):
         """Store a result's blobs. A failure names the stored ones, for the node to release."""
         finished = result.finished
         stored = set()
+        store = self.store if result.needs_room else self.host.blobs.put
         try:
             for data in result.blobs.values():
-                stored.add(self.store(data))
+                stored.add(store(data))
         except MeshError as error:
             return ShardFinished(
                 finished.run,
@@ -114,6 +123,11 @@ class ProgramWorkers(HostWorkers):
                 to_publish=tuple(file for file in finished.to_publish or () if file.cid in stored),
             )
         return finished
+
+
+def _is_small(result: ProgramResult) -> bool:
+    finished = result.finished
+    return finished.output_bytes <= PUSHED_BYTES_MAX and not finished.out_files
 
 
 def _overrun(shard: RunShard) -> ProgramResult:

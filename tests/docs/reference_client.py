@@ -40,7 +40,7 @@ SECTIONS = {
         "../guide/residents.md",
         "start_resident update_resident revert_resident resident_history "
         "residents resident resident_logs stop_resident "
-        "remove_resident heartbeat",
+        "remove_resident exec_resident heartbeat",
     ),
     "Python calls": ("python.md#arguments-of-an-executor", "executor"),
     "Served models": ("../guide/models.md", "infer frame_channel"),

@@ -102,6 +102,8 @@ def decide(query: AccessQuery, policy: AccessPolicy, now: Instant) -> None:
             the control socket serves the request.
     """
     principal = query.principal
+    if query.work is not None and query.work.is_beside and not principal.is_owner:
+        _check_may_exec(principal, policy)
     if principal.program is not None:
         _check_program(principal.program, query)
         return
@@ -133,6 +135,14 @@ def is_visible(user: str | None) -> bool:
 
 def _owns(principal: Principal, target: OwnedObject) -> bool:
     return target.is_of_client or (bool(principal.user) and target.user == principal.user)
+
+
+def _check_may_exec(principal: Principal, policy: AccessPolicy) -> None:
+    """Demand a token with `manage`, even from a caller whose other jobs need none."""
+    if "manage" not in principal.rights:
+        message = "a command beside a resident program needs the permission manage"
+        raise MeshError("capability-refused", message)
+    _check_token(principal, policy)
 
 
 def _check_program(program: ProgramIdentity, query: AccessQuery) -> None:

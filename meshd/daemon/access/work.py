@@ -26,6 +26,8 @@ class RequestedWork:
     """Whether it deletes the published files that it has processed."""
     slots_before: int = 0
     """The slots of the running service that it updates, or 0 if it is new work."""
+    is_beside: bool = False
+    """Whether it runs with the folder and the rights of a resident program."""
 
     @classmethod
     def from_spec(cls, name: str, spec: JobSpec, slots: int | None = None) -> RequestedWork:
@@ -35,7 +37,9 @@ class RequestedWork:
         elif slots is None:
             slots = spec.voters * sum(spec.work(shard).limits.slots for shard in spec.shards)
         kinds = tuple(dict.fromkeys(work.kind for work in spec.works))
-        return cls(name, kinds, slots, (spec.placement,), spec.priority)
+        return cls(
+            name, kinds, slots, (spec.placement,), spec.priority, is_beside=bool(spec.beside)
+        )
 
 
 def unfinished_slots(view: JobView) -> int:

@@ -28,7 +28,14 @@ from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobEntry, BlobLed
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
-from meshd.host.adapters.blob_check import hash_file, read_checked, write_hashed
+from meshd.host.adapters.blob_check import (
+    has_content,
+    hash_file,
+    is_blob_name,
+    read_checked,
+    unreadable_blob,
+    write_hashed,
+)
 from meshd.host.adapters.disk_space import (
     BLOBS_RESERVE_BYTES,
     allocated_bytes,
@@ -77,6 +84,8 @@ class BlobStore:
         self._lock = threading.RLock()
         self._unflushed: dict[Cid, bytes] = {}
         """The content of the small blobs that are buffered in memory until the next flush."""
+        self._roomless: set[Cid] = set()
+        """The buffered blobs that flushes pass over while the disk has no room."""
         self._dropped: dict[str, None] = {}
         """The deleted small blobs whose copies in SQLite the next flush must remove."""
         self._stale_marks: dict[Cid, None] = {}
@@ -126,7 +135,7 @@ class BlobStore:
                 if data is None and (copy := self._repair(cid, entry)) is not None:
                     data = copy[offset:end]
             except OSError as error:
-                raise _unreadable(self._path(cid), error) from error
+                raise unreadable_blob(self._path(cid), error) from error
             if data is not None:
                 return data
             with self._lock:
@@ -238,7 +247,7 @@ class BlobStore:
             resumed = PartialBlob.resume(partial.path)
         except OSError as error:
             self.close(cid, keep=True)
-            raise _unreadable(partial.path, error) from error
+            raise unreadable_blob(partial.path, error) from error
         with self._lock:
             if resumed is not None and cid in self._partials:
                 self._partials[cid] = resumed
@@ -345,19 +354,43 @@ class BlobStore:
         """
         cid = cids.cid_of(data)
         with self._lock:
-            if self.retain(cid) is None:
+            if self.retain(cid) is None or cid in self._roomless:
                 self._make_room(self.ledger.space_for(len(data), has_copy=True), len(data))
-            elif cid in self._unflushed or _has_content(self._path(cid), data):
+                self._roomless.discard(cid)
+            elif cid in self._unflushed or has_content(self._path(cid), data):
                 return cid
             self._unflushed[cid] = data
             self.ledger.add(cid, len(data), has_copy=True)
             self.unreported.add(cid)
         return cid
 
+    def hold_without_room(self, data: bytes) -> Cid:
+        """Buffer a small blob as `hold` does, but keep it only in memory while it does not fit.
+
+        The caller must bound the number of such blobs, which a restart loses.
+        """
+        with self._lock:
+            with suppress(MeshError):
+                return self.hold(data)
+            cid = cids.cid_of(data)
+            self._unflushed[cid] = data
+            self._roomless.add(cid)
+            self.ledger.add(cid, len(data), has_copy=True)
+            self.unreported.add(cid)
+        return cid
+
+    def _to_flush(self) -> dict[Cid, bytes]:
+        """Return the buffered blobs that the next flush writes."""
+        with self._lock:
+            if self._roomless and self._disk_shortage(0) <= 0:
+                self._roomless.clear()
+            return {cid: data for cid, data in self._unflushed.items() if cid not in self._roomless}
+
     @property
     def has_unflushed(self) -> bool:
         """Whether any change is buffered in memory and not yet on disk."""
-        return bool(self._unflushed or self._dropped or self._stale_marks)
+        blobs = self._to_flush() if self._roomless else self._unflushed
+        return bool(blobs or self._dropped or self._stale_marks)
 
     def flush(self) -> None:
         """Write all blobs that `hold` has buffered, and return once they are durable.
@@ -367,7 +400,7 @@ class BlobStore:
         """
         with self._flushing:
             with self._lock:
-                blobs = dict(self._unflushed)
+                blobs = self._to_flush()
                 dropped = self._dropped
                 self._dropped = {}
                 copies_bytes = self.ledger.copies_bytes
@@ -520,6 +553,8 @@ class BlobStore:
         Raises:
             MeshError: "blob-too-large", "store-full" or "store-failed".
         """
+        if cid in self._roomless:
+            self.make_room(size)
         if cid in self._unflushed:
             self.flush()
         is_new = not self.has(cid)
@@ -636,7 +671,7 @@ class BlobStore:
         folder = self.folder / PARTIAL_FOLDER
         folder.mkdir(mode=0o700, exist_ok=True)
         for path in sorted(folder.iterdir(), key=lambda path: path.stat().st_mtime_ns):
-            if _is_cid(path.name) and path.with_name(path.name + HELD).exists():
+            if is_blob_name(path.name) and path.with_name(path.name + HELD).exists():
                 partial = PartialBlob.find(path)
                 if partial is None or len(self._partials) >= self.ledger.partials_max:
                     PartialBlob(path, 0).drop()
@@ -655,13 +690,13 @@ class BlobStore:
                 self._dropped[name] = None
                 continue
             copied.add(name)
-            if not _has_content(self.folder / name, data):
+            if not has_content(self.folder / name, data):
                 _write_file(self.folder / name, data)
 
     def _scan_blobs(self, copied: set[str]) -> None:
         with os.scandir(self.folder) as listing:
             files = {each.name: each for each in listing if each.is_file(follow_symlinks=False)}
-        blobs = [(each.stat(), Cid(name)) for name, each in files.items() if _is_cid(name)]
+        blobs = [(each.stat(), Cid(name)) for name, each in files.items() if is_blob_name(name)]
         for status, cid in sorted(blobs, key=lambda blob: (blob[0].st_mtime_ns, blob[1])):
             self.ledger.add(cid, status.st_size, has_copy=cid in copied)
             self.ledger.set_released(cid, is_released=cid + RELEASED_SUFFIX in files)
@@ -691,6 +726,7 @@ class BlobStore:
     def _delete(self, cid: Cid) -> None:
         """Remove a complete blob. A file that cannot be deleted is found at the next start."""
         entry = self.ledger.remove(cid)
+        self._roomless.discard(cid)
         if self._unflushed.pop(cid, None) is None and entry is not None and entry.has_copy:
             self._dropped[cid] = None
         with suppress(OSError):
@@ -758,24 +794,3 @@ def _write_file(path: Path, data: bytes) -> None:
             os.ftruncate(file, len(data))
     finally:
         os.close(file)
-
-
-def _has_content(path: Path, data: bytes) -> bool:
-    try:
-        with path.open("rb", buffering=0) as file:
-            return file.read(len(data) + 1) == data
-    except OSError:
-        return False
-
-
-def _unreadable(path: Path, error: OSError) -> BlobUnreadable:
-    message = f"cannot read {path} at present: {error.strerror or error}; try again"
-    return BlobUnreadable("store-failed", message)
-
-
-def _is_cid(name: str) -> bool:
-    try:
-        cids.check(name)
-    except MeshError:
-        return False
-    return True

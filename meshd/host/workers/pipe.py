@@ -76,6 +76,28 @@ class ResidentFiles(NamedTuple):
     account: FolderAccount
     """The account with which the folder's quota is checked."""
 
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        """The open files that the program inherits besides its streams."""
+        return (self.channel, self.lock)
+
+
+class LentFiles(NamedTuple):
+    """The folder and the channel that a command beside a resident program gets.
+
+    It has neither the program's mark nor its lock, so a restart of the program spares it.
+    """
+
+    folder: bytes
+    """The program's folder, as a path without symbolic links."""
+    channel: int | None
+    """The socket that has the program's rights at its daemon, or None on a simulated node."""
+
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        """The open files that the worker and the command inherit."""
+        return () if self.channel is None else (self.channel,)
+
 
 class Assignment(NamedTuple):
     """The pool's request that a worker run a shard, with the paths to read and write."""
@@ -101,6 +123,8 @@ class Assignment(NamedTuple):
     """The name of the node that runs the shard."""
     resident: ResidentFiles | None = None
     """The further files of a command that is a resident program."""
+    lent: LentFiles | None = None
+    """The further files of a command beside a resident program."""
 
 
 _assignments: msgspec.msgpack.Decoder[Assignment | None] = msgspec.msgpack.Decoder(

@@ -61,6 +61,12 @@ async def sole_use(folder: Path) -> AsyncIterator[int]:
         os.close(lock)
 
 
+def create_folder(folder: Path) -> None:
+    """Create a program's folder unless it exists, or raise OSError."""
+    for each in (folder.parent, folder):
+        each.mkdir(mode=0o700, exist_ok=True)
+
+
 def delete_folder(folder: Path) -> None:
     """Delete a program's folder if it exists, or raise OSError. This blocks on the disk."""
     if folder.exists():
@@ -78,8 +84,7 @@ def _lock_path(folder: Path) -> Path:
 
 
 def _open_lock(folder: Path) -> int:
-    for each in (folder.parent, folder):
-        each.mkdir(mode=0o700, exist_ok=True)
+    create_folder(folder)
     return os.open(_lock_path(folder), os.O_RDONLY | os.O_CREAT, 0o600)
 
 

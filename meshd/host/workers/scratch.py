@@ -13,6 +13,9 @@ from pathlib import Path
 YOUNG_S = 60.0
 """Minimum age of a scratch folder before it is swept; a newer one may not be locked yet."""
 
+MEMORY_ROOT = "/dev/shm"
+"""The file system in memory that Linux offers to every user."""
+
 _ATTEMPTS_MAX = 3
 """Maximum number of attempts to create a folder in a parent that other daemons may remove."""
 
@@ -45,8 +48,12 @@ def jobs_folders() -> list[Path]:
 
     All daemons share one parent folder, so that the sandbox can hide all their jobs at once.
     """
-    folders = [Path(root, f"meshd-jobs-{os.geteuid()}") for root in (tempfile.gettempdir(), "/tmp")]
+    folders = map(_jobs_folder, (tempfile.gettempdir(), "/tmp", MEMORY_ROOT))
     return [folder for folder in folders if not folder.is_symlink()]
+
+
+def _jobs_folder(root: str) -> Path:
+    return Path(root, f"meshd-jobs-{os.geteuid()}")
 
 
 @contextlib.contextmanager
@@ -56,16 +63,31 @@ def shared_scratch_folder(name: str) -> Iterator[Path]:
     If another user has taken that folder's name, the system's temporary directory is used instead.
     """
     with contextlib.ExitStack() as cleanup:
-        folder = None
-        for parent in jobs_folders()[:1] * _ATTEMPTS_MAX:
-            with contextlib.suppress(OSError):  # another daemon has just removed the empty parent
-                parent.mkdir(mode=0o700, exist_ok=True)
-                status = parent.lstat()
-                if status.st_uid == os.geteuid() and not status.st_mode & 0o077:
-                    cleanup.callback(_remove_if_empty, parent)
-                    folder = cleanup.enter_context(scratch_folder(name, parent))
-                break
+        folder = _enter_shared(cleanup, name, _jobs_folder(tempfile.gettempdir()))
         yield folder or cleanup.enter_context(scratch_folder(name))
+
+
+@contextlib.contextmanager
+def memory_scratch_folder(name: str) -> Iterator[Path | None]:
+    """Create a `scratch_folder` in the one of `jobs_folders` that is in memory, or yield None.
+
+    Do this before any job starts, because a sandbox can hide only a folder that exists.
+    """
+    with contextlib.ExitStack() as cleanup:
+        yield _enter_shared(cleanup, name, _jobs_folder(MEMORY_ROOT))
+
+
+def _enter_shared(cleanup: contextlib.ExitStack, name: str, parent: Path) -> Path | None:
+    """Create a `scratch_folder` in a shared parent, or return None if that is not private."""
+    for _ in range(_ATTEMPTS_MAX):
+        with contextlib.suppress(OSError):  # another daemon has just removed the empty parent
+            parent.mkdir(mode=0o700, exist_ok=True)
+            status = parent.lstat()
+            if status.st_uid != os.geteuid() or status.st_mode & 0o077:
+                return None
+            cleanup.callback(_remove_if_empty, parent)
+            return cleanup.enter_context(scratch_folder(name, parent))
+    return None
 
 
 def _remove_if_empty(folder: Path) -> None:

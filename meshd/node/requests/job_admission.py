@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from meshd.base.distribution import RUNTIME_PACKAGES
 from meshd.base.names import some_names
 from meshd.core.trust.policy import TrustPolicy
+from meshd.node.requests.beside import node_for_command
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_following import with_predecessor
 from meshd.node.requests.job_reuse import resolve_reuse, reuse_warnings
@@ -36,7 +37,7 @@ from meshd.scheduler.placement.constraints import (
     missing_features,
 )
 from meshd.scheduler.placement.eligibility import offers_kind
-from meshd.scheduler.placement.job_keys import check_keys
+from meshd.scheduler.placement.job_keys import beside_faults, check_keys
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.features import DRAINED, accelerators_in, best_first, features_of, guardian_features
@@ -112,7 +113,7 @@ def resolve_spec(context: RequestContext, spec: JobSpec, job: str | None = None)
     if spec.resident:
         message = "only a resident program can have 'resident'; start one with: meshd resident run"
         raise InputError("bad-job", message)
-    if faults := _size_faults(context, spec):
+    if faults := [*_size_faults(context, spec), *beside_faults(spec)]:
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
     _check_prefix(context, spec)
     return resolve_placement(context, resolve_reuse(context, spec, job))
@@ -167,6 +168,8 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
         MeshError: "no-candidates" if there are none, or fewer than the job's `verify` setting
             requires. The message says what is lacking.
     """
+    if spec.beside:
+        return [node_for_command(context, spec)]
     _check_named_nodes(context, spec)
     beacons = _usable_beacons(context, spec)
     relay = context.me if context.node.config.is_relay else None

@@ -43,7 +43,7 @@ def outage_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
         return []
     now = context.clock.now()
     beacons = context.node.scheduler.loads.view(now)
-    nodes = (node for node in check_candidates(context, spec) if beacons[node][0].slots)
+    nodes = (n for n in check_candidates(context, spec) if spec.beside or beacons[n][0].slots)
     starts = (first_unblocked(outages.blocked_starts(node, 0), now) for node in nodes)
     start = min(starts, default=now)
     if start == now:

@@ -258,6 +258,8 @@ class RecordCheck:
             row = read_job_row(b"".join(pieces))
             if row.status is not JobStatus.RUNNING:
                 raise ValueError("the job has ended before it was accepted")
+            if row.spec.beside:  # As its leader, this node would lend out its rights as an origin.
+                raise ValueError("no node guards a command beside a resident program for another")
             if start:
                 row = read_job_row(encode_job_row(started(row, start)))
             self._start = start

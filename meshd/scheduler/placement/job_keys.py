@@ -10,6 +10,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
+from msgspec import UNSET
+
+from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.cid import cid_of
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec, ShardSpec
 
@@ -163,6 +167,10 @@ JOB_KEYS: dict[str, KeyRow] = {
         standing=KeyRule("ignored", "a result travels only when it is complete"),
     ),
     "resident": _for_all(KeyRule("invalid", "only a resident program can", code="bad-job")),
+    **_each(
+        "beside inline_blobs",
+        _for_all(KeyRule("invalid", "only the job of `meshd resident exec` can", code="bad-job")),
+    ),
     "keep_going": _for_all(KeyRule("ignored", "each of its jobs has only one shard")),
 }
 """The row of every key of `JobSpec`, and of its shard, its placement and its limits."""
@@ -176,6 +184,17 @@ _RESIDENT_KEYS: dict[str, KeyRule | None] = {
     "guardians": JOB_KEYS["guardians"]["a standing job"],
 }
 """The keys that a resident program honours, with None, and those with a rule of their own."""
+
+
+_BESIDE_KEYS = frozenset(
+    {
+        *("beside", "inline_blobs", "name", "shards", "shards.command", "files", "parts", "env"),
+        *("deadline_s", "estimate_s", "priority", "guardians", "retries", "live_output"),
+        *("placement.nodes", "limits.wall_s", "limits.output_mb", "limits.scratch_mb"),
+        *("limits.memory_mb", "limits.reserved_mb", "output_bytes"),
+    }
+)
+"""The keys that a command beside a resident program may set."""
 
 
 def _rule_for(key: str, work: DerivedWork) -> KeyRule | None:
@@ -212,6 +231,26 @@ def key_fault(spec: JobSpec, work: DerivedWork) -> str:
     """Return why work that is stored or comes from a peer is invalid, or "" if it is valid."""
     faults = (message for rule, message in _broken_rules(spec, work) if rule.verdict == "invalid")
     return next(faults, "")
+
+
+def beside_faults(spec: JobSpec) -> Iterator[str]:
+    """Yield a message for each fault in a job's use of `beside` and `inline_blobs`."""
+    if spec.beside is UNSET:
+        if spec.inline_blobs is not UNSET:
+            yield "'inline_blobs' needs 'beside'"
+        return
+    rule = "a job with 'beside'"
+    if not spec.beside or len(spec.shards) != 1 or len(spec.placement.nodes) != 1:
+        yield f"{rule} needs a program's name, one shard and one of placement.nodes"
+    if (spec.guardians, spec.retries) != (1, 0):
+        yield f"{rule} needs guardians = 1 and retries = 0"
+    for key in JOB_KEYS:
+        if key not in _BESIDE_KEYS and _value(spec, key) != _value(_DEFAULTS, key):
+            yield f"{rule} is one plain command, and cannot have {key!r}"
+    inline = spec.inline_blobs or ()
+    is_unused = not {file.cid for file in spec.files}.issuperset(map(cid_of, inline))
+    if is_unused or sum(map(len, inline)) > PUSHED_BYTES_MAX:
+        yield f"'inline_blobs' takes up to {PUSHED_BYTES_MAX:,} bytes of 'files'"
 
 
 def _broken_rules(spec: JobSpec, work: DerivedWork) -> Iterator[tuple[KeyRule, str]]:

@@ -33,6 +33,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
 from protocols.features import STREAM_PORT
 from protocols.stream import Target
+from sim.drivers.programs.beside_commands import run_beside
 from sim.drivers.programs.client_threads import ClientThreads
 from sim.drivers.programs.guest_loop import GuestLoop
 from sim.drivers.programs.host_context import HostContexts
@@ -112,6 +113,9 @@ class WorldApplications:
             self.at(host).start_api()
 
     def run_real(self, order: ProgramOrder) -> ProgramResult:
+        if order.shard.beside:
+            programs = self.program_data_of(self.world.host(order.node))
+            return run_beside(self.world, order, programs, self.real_shards.run)
         return self.real_shards.run(order)
 
     def on_resident(self, host: Host, effect: ResidentEffect) -> None:

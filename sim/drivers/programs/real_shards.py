@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -30,6 +30,7 @@ from meshd.host.adapters.blob_check import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.terminal import print_status
 from meshd.host.workers.child.run_folder import RUN_FOLDER
+from meshd.host.workers.pipe import LentFiles
 from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.scratch import shared_scratch_folder
@@ -62,6 +63,9 @@ SCRATCH = "/scratch"
 
 _VARIABLES = 64
 """Number of environment variables that a worker accepts for a shard."""
+
+_BESIDE_SCRATCH = re.compile(r"/beside-\w{8}\b")
+"""Matches the random name of the scratch folder of a command beside a resident program."""
 
 _ADDRESS = re.compile(r"(?<= at 0x)[0-9a-f]{6,16}\b")
 """Matches the memory address in Python's default `repr` of an object."""
@@ -176,6 +180,9 @@ class _PoolThread:
             return ProgramResult(ShardFinished(shard.run, "bad-input", message))
         certain_upset = UpsetInjector(math.inf, lambda: 1.0, Random(order.corruption))
         self._workers.node_name = order.node
+        if order.folder is not None:
+            lent = LentFiles(bytes(order.folder), None)
+            self._workers.lend = lambda program: nullcontext(lent)
         self._workers.inject_upset = certain_upset if order.corruption else None
         self._token.result().run_sync_soon(self._workers.run, shard)
         logs, finished = self._wait(shard, order.node)
@@ -184,6 +191,8 @@ class _PoolThread:
         blobs = {cid: self._read(cid) for cid in made}
         self._release(*order.blobs, *blobs)
         scratch = str(self._pool.folder)
+        if order.folder is not None:
+            logs, finished = _without_folder(logs, finished, order.folder)
         finished = replace(finished, message=normalised(finished.message, scratch), wall_ns=0)
         if turn := finished.turn:
             stderr = stderr_end(normalised(turn.stderr, scratch))
@@ -260,6 +269,21 @@ def normalised(text: str, scratch: str) -> str:
             cut = f"{before}{scratch[start:]}/0/{RUN_FOLDER}"
             text = text.replace(cut, f"{before}{SCRATCH}/0/{RUN_FOLDER}")
     return _ADDRESS.sub("0", text)
+
+
+def _without_folder(
+    logs: list[ShardLogged], finished: ShardFinished, folder: Path
+) -> tuple[list[ShardLogged], ShardFinished]:
+    """Return the stderr and the end of a command beside a program, without temporary paths."""
+
+    def masked(text: str) -> str:
+        return _BESIDE_SCRATCH.sub("/beside", text.replace(str(folder.parent), SCRATCH))
+
+    logs = [
+        log if isinstance(log.stdout_offset, int) else replace(log, text=masked(log.text))
+        for log in logs
+    ]
+    return logs, replace(finished, message=masked(finished.message))
 
 
 def _normalised_logs(logs: list[ShardLogged], scratch: str) -> tuple[ShardLogged, ...]:

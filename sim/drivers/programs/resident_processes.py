@@ -9,13 +9,11 @@ from collections import Counter
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from stat import S_ISREG
 from typing import Any, NoReturn
 
 from meshd.apps.executor.inheritance import Inheritance
 from meshd.base.resident_variables import FOLDER_VARIABLE
 from meshd.base.shard_node import NODE_VARIABLE
-from meshd.base.units import BLOCK_BYTES
 from meshd.base.waits import Backoff
 from meshd.client import function_job
 from meshd.core import (
@@ -26,7 +24,6 @@ from meshd.core import (
     ResidentStarted,
     RunResident,
 )
-from meshd.core.folder_quota import FolderUse
 from meshd.daemon.access.programs import ProgramIdentity
 from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.child.shard_blobs import ShardBlobs
@@ -35,6 +32,7 @@ from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import MINUTE, SECOND
 from sim.drivers.programs.application_world import WorldApplications, discarding_writes
+from sim.drivers.programs.beside_commands import simulated_use
 from sim.drivers.programs.client_bridge import SimulatedMachine
 from sim.drivers.programs.interrupts import CANCELLATIONS_MAX
 from sim.drivers.programs.process_state import FreshProcess, close_log_files
@@ -45,7 +43,7 @@ from sim.drivers.programs.resident_run import ResidentOutput, ResidentRun, resid
 from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.programs.wait_hooks import WAIT_HOOKS
 from sim.engine.host import Host
-from sim.engine.modelled_residents import FolderWatch, ResidentEffect
+from sim.engine.modelled_residents import FolderWatch, ResidentEffect, set_folder_use
 from sim.engine.random_streams import random_stream
 from sim.scenario.errors import Unsupported
 
@@ -74,8 +72,11 @@ class ResidentProcesses:
                 self._running[key].start()
             case EndResident(run) if (host.name, run) in self._running:
                 self._running[host.name, run].stop()
-            case DeleteResidentFolder(program):
-                shutil.rmtree(self._shared.program_data_of(host) / program, ignore_errors=True)
+            case DeleteResidentFolder(key) if host.running.scheduler.runner.beside.is_using(key):
+                self._shared.world.call_after(SECOND, self.perform, host, incarnation, effect)
+            case DeleteResidentFolder(key):
+                shutil.rmtree(self._shared.program_data_of(host) / key, ignore_errors=True)
+                set_folder_use(self._shared.world, host, key, None)
 
 
 class _Process:
@@ -158,7 +159,7 @@ class _Process:
         return self._host.incarnation == self._incarnation and not self._shared.spawned.is_cancelled
 
     def _is_over_quota(self) -> bool:
-        self._failure = self._failure or self._watch.check(_use_of(self._folder))
+        self._failure = self._failure or self._watch.check(simulated_use(self._folder))
         return self._failure is not None
 
     def _measure(self, count: int) -> None:
@@ -195,13 +196,6 @@ class _Process:
     def _post(self, event: ResidentStarted | ResidentLogged | ResidentEnded) -> None:
         if self._is_current:
             self._shared.world.post(self._host, event)
-
-
-def _use_of(folder: Path) -> FolderUse:
-    """Measure a folder by the lengths of its files, which no file system can make differ."""
-    statuses = [path.lstat() for path in folder.rglob("*")]
-    blocks = sum(-(-each.st_size // BLOCK_BYTES) for each in statuses if S_ISREG(each.st_mode))
-    return FolderUse(len(statuses), blocks * BLOCK_BYTES)
 
 
 def _refuse_outside_run(_: object) -> NoReturn:

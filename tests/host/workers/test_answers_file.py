@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from wasm_programs import OPEN, READ, WASI, WRITE, open_call, output_of, program, run
 
-from meshd.host.workers import pool as pool_module
+from meshd.host.workers import shard_run
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
 from protocols.job import ANSWERS_BYTES_MAX, TURN_STDERR_MAX, TurnFault, TurnOutput
@@ -68,7 +68,7 @@ async def test_a_long_log_keeps_its_end_and_a_hung_turn_gets_no_long_grace(harne
     stderr = (await turn(harness, "seq 20000 >&2")).turn.stderr
     assert stderr.startswith("[...]") and stderr.endswith("\n20000\n")
     assert len(stderr) == TURN_STDERR_MAX
-    monkeypatch.setattr(pool_module, "STOP_GRACE_S", 3_600)
+    monkeypatch.setattr(shard_run, "STOP_GRACE_S", 3_600)
     hung = await turn(harness, f"trap '' TERM; {ANSWER}; sleep 3600", wall_ns=SECOND)
     assert (hung.code, hung.turn) == ("wall-limit", TurnOutput(None, "note\n"))
 

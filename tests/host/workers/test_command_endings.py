@@ -14,7 +14,7 @@ import trio
 from worker_harness import WorkerHarness
 
 from meshd.core import RunShard
-from meshd.host.workers import pool as pool_module
+from meshd.host.workers import shard_run
 from meshd.host.workers.child.process_tree import parents_first
 from meshd.host.workers.host_network import HostNetwork, NetworkUser
 from meshd.host.workers.image_options import parse_signal
@@ -73,7 +73,7 @@ async def test_an_exit_with_0_after_the_time_limit_is_a_failure(harness: WorkerH
 async def test_a_command_that_ignores_the_signal_is_killed_after_the_grace_period(
     harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pool_module, "STOP_GRACE_S", 0.3)
+    monkeypatch.setattr(shard_run, "STOP_GRACE_S", 0.3)
     run = harness.order(
         kind="command", command=("sh", "-c", "trap '' TERM; echo ready >&2; sleep 500")
     )

@@ -423,7 +423,7 @@ async def test_shards_that_run_one_after_another_share_one_worker(
 async def test_a_reply_is_read_though_every_wait_for_it_ends_within_one_turn(
     harness: WorkerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshd.host.workers.pool._CHECK_S", 0.0)
+    monkeypatch.setattr("meshd.host.workers.shard_run._CHECK_S", 0.0)
     data = harness.blobs.put(npy(np.float32([1])))
     finished = await harness.outcome(model=harness.blobs.put(NEGATE), inputs=(data,))
     assert finished.code == "ok"

@@ -272,6 +272,7 @@ async def main(client):
     "resident_history",
     "revert_resident",
     "heartbeat",
+    "exec_resident",
     "stop_resident",
     "remove_resident",
 )
@@ -297,11 +298,14 @@ async def test_a_resident_program_is_started_updated_and_removed(a, name, folder
     assert await a.heartbeat() is False
     await a.stop_resident(name)
     await reach("stopped")
+    job = await a.exec_resident(name, ["sh", "-c", "cd $MESHD_FOLDER; echo 1 >n; cat n"], on="b")
+    await a.wait(job)
+    assert await a.result(job) == [b"1\n"]
     assert "version 2" in (await a.resident_logs(name, "b"))[0]["log"]
     assert name in [row["name"] for row in await a.residents()]
     assert (await a.revert_resident(name, 1))["env"]["VERSION"] == "1"
     assert [each["version"] for each in await a.resident_history(name)] == [1, 2, 3]
-    await a.take(await a.read(name, wait_s=60))
+    await a.take(*await a.read(name, wait_s=60))
     await a.stop_resident(name)
     await a.remove_resident(name)
     assert name not in [row["name"] for row in await a.residents() if row["status"] != "removing"]

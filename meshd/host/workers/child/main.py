@@ -267,7 +267,9 @@ class Worker:
         try:
             if is_command:
                 shard = command.with_node_name(shard, assignment.node_name)
-                command.run(shard, folder, output, files, assignment.confinement, self._control)
+                confinement = assignment.confinement
+                lent = assignment.lent
+                command.run(shard, folder, output, files, confinement, self._control, lent)
             else:
                 module = self._load_module(shard, blobs, assignment.compiled)
                 self._modules.run(module, shard, folder, output, files)

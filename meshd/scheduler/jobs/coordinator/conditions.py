@@ -68,6 +68,8 @@ class Conditions:
         """Return the wait that holds up a running job, or None if one of its shards may run."""
         if job.state is JobState.FOLLOWING:
             return Wait(Awaited.PREDECESSOR)
+        if job.row.spec.beside:  # Its only row waits for no slot.
+            return self.of_row(job, 0) if job.shards[0].phase is not Phase.FINISHED else None
         waits = []
         for number, row in job.rows_held() if job.count[Phase.WAITING] < len(job.shards) else ():
             if row.phase is Phase.FINISHED or job.watches[number].awaiting_input:
@@ -205,7 +207,7 @@ class Conditions:
 
     def _on_node(self, job: ActiveJob, number: int) -> Wait | None:
         """Return the wait of a leased row that is known or predicted not to have begun."""
-        holder = job.shards[number].holder
+        holder = None if job.row.spec.beside else job.shards[number].holder
         wait = self._waits_on(holder).get((job.name, number)) if holder else None
         return wait and self._with_pass(job, wait, job.watches[number].booking)
 

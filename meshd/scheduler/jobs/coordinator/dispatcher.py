@@ -9,6 +9,7 @@ from meshd.core import Effect, Note
 from meshd.network.blobs.server import PUSHED_MAX
 from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.coordinator.batches import ShardBatcher, is_tiny
+from meshd.scheduler.jobs.coordinator.beside import offer_beside
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
@@ -68,6 +69,8 @@ class ShardDispatcher:
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Start placing the job's shards that are ready to run, by auction or in batches."""
         job.on_attempt()
+        if job.row.spec.beside:
+            return offer_beside(job, self._grants, self._broker, now)
         backlogged = self._grants.backlogged(now)
         if times := [(at, node) for node, at in backlogged.items() if job.unfinished[node]]:
             self._waits.queue.remove(job, now)
@@ -97,6 +100,8 @@ class ShardDispatcher:
         self, job: ActiveJob, holder: NodeId, shards: list[int], now: Instant
     ) -> list[int]:
         """Return those shards of a suspect behind a gap that another node would deliver sooner."""
+        if job.row.spec.beside:
+            return []
         rows = [shard for shard in shards if self._grants.may_work_behind_gap(job, shard, now)]
         chosen: list[int] = []
         for work, group in stages.by_work(job, rows):

@@ -398,11 +398,11 @@ class ActiveJob:
         """Reset the backoff of placement, because nodes take the job's shards."""
         self.unplaceable_count = 0
 
-    def on_unplaceable(self, retry_at: Instant) -> None:
+    def on_unplaceable(self, retry_at: Instant, wait: Wait | None = None) -> None:
         """Record that a shard has found no node, and put the next attempt off until `retry_at`."""
         self.unplaceable_count += 1
         self.place_at = retry_at
-        self.delay = Wait(Awaited.NODE)
+        self.delay = wait or Wait(Awaited.NODE)
         self._stir()
 
     def on_backlog(self, room_at: Instant, node: NodeId) -> None:

@@ -174,6 +174,8 @@ def options_of(
         live_output=bool(spec.live_output),
         archives=tuple(file.path for file in work.files if file.archive),
         publish=publish,
+        beside=spec.beside or "",
+        inline_blobs=spec.inline_blobs or (),
     )
     return None if options == NO_OPTIONS else options
 

@@ -130,6 +130,8 @@ class Setbacks:
 
     def _cause_of(self, job: ActiveJob, number: int, code: str, message: str) -> Cause:
         """Return the cause of a failed run that has met no damaged blob."""
+        if job.row.spec.beside and code not in (FETCH_TIMEOUT, *BUSY):
+            return Cause.RUN_FAILED  # A repair must not be repeated until the disk has room.
         if code in FULL:
             return Cause.STORE_FAILED if code == STORE_FAILED else Cause.HOLDER_FULL
         if code in BUSY:

@@ -78,12 +78,13 @@ def can_split(spec: JobSpec) -> bool:
 
     They may not if one coordinator must see all of them, as for votes and `spread`, or must talk to
     them, or if the job names the nodes on which they are to run or that hold their inputs. Only a
-    job's own coordinator publishes its outputs, or reuses those of another job.
+    job's own coordinator publishes its outputs, reuses those of another job, or runs a command
+    beside a resident program.
     """
     placement = spec.placement
     is_pinned = placement.nodes or placement.spread or any(shard.held_by for shard in spec.shards)
     is_pinned = is_pinned or bool(spec.outputs_of)
-    needs_coordinator = spec.piped or spec.live_output or spec.publish or spec.reuse
+    needs_coordinator = spec.piped or spec.live_output or spec.publish or spec.reuse or spec.beside
     return spec.verify == "none" and not (is_pinned or needs_coordinator)
 
 

@@ -10,6 +10,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.core import BlobWanted, OwnerKind, RunShard
+from meshd.core.effects import ProgramAccess
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.slot_plan import Size
 from protocols.job import (
@@ -87,6 +88,8 @@ class HeldShard:
     """Whether the run has written any log output."""
     secured_ns: Duration | None = None
     """The shard's total run time at the coordinator's checkpoint, or None if it has none."""
+    access: ProgramAccess | None = None
+    """The resident program beside which the command has been started, or None."""
     lease: Lease = field(init=False)
     """The current lease on the shard."""
     blobs: list[tuple[Cid, NodeId]] = field(init=False)
@@ -138,6 +141,9 @@ class HeldShard:
         files = [(file.cid, home) for file in offer.files]
         if offer.options is not None:
             files += [(cid, home) for cid in offer.options.cids]
+            if offer.options.beside:
+                inline = offer.options.inline_contents
+                files = [(cid, node) for cid, node in files if cid not in inline]
         self.blobs = [*model, *_inputs_of(offer, home), *files]
         self.lease = (offer.job, offer.shard, offer.epoch)
 
@@ -175,6 +181,11 @@ class HeldShard:
         return self.offer.options is not None and self.offer.options.recall is not None
 
     @property
+    def is_beside(self) -> bool:
+        """Whether the shard is a command beside a resident program, which takes no slot."""
+        return self.offer.options is not None and bool(self.offer.options.beside)
+
+    @property
     def has_progress(self) -> bool:
         """Whether the shard is running or has a result, so that dropping it would lose work."""
         return self.finished.code == "ok" if self.finished else self.state is RunState.RUNNING
@@ -205,7 +216,7 @@ class HeldShard:
         """Return whether `node` is the job's coordinator, or a guardian that may have
         taken over.
         """
-        return node == self.scheduler or node in self.offer.guardians
+        return node == self.scheduler or (node in self.offer.guardians and not self.is_beside)
 
     def transfer_to(self, leader: NodeId, adopt: Adopt) -> None:
         """Switch the shard to a new leader and lease epoch, while the run itself continues."""

@@ -35,6 +35,7 @@ from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.holder.admission import HELD_MAX as HELD_MAX
 from meshd.scheduler.jobs.holder.admission import ShardAdmission
 from meshd.scheduler.jobs.holder.admission import WorkPolicy as WorkPolicy
+from meshd.scheduler.jobs.holder.beside import BesideCommands, with_advice
 from meshd.scheduler.jobs.holder.bidder import Bidder
 from meshd.scheduler.jobs.holder.held_shard import HeldShard as HeldShard
 from meshd.scheduler.jobs.holder.held_shard import Lease as Lease
@@ -140,6 +141,7 @@ class ShardRunner:
         self.schedule = SlotSchedule[Lease](policy.slots, policy.speed, policy.memory_mb)
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
         self.recalls = Recalls(self.admission, self.held)
+        self.beside = BesideCommands(context, policy, trust, self.admission, self.held)
         self._runs: dict[str, HeldShard] = {}
         """The running shards, by the ids under which workers know them."""
         self.stopped = StoppedRuns()
@@ -180,6 +182,7 @@ class ShardRunner:
             self._reports.due_at,
             self._reports.accept_at,
             self.schedule.look_at,
+            self.beside.review_at,
             self.supply.next_deadline(),
         )
 
@@ -216,6 +219,8 @@ class ShardRunner:
             return [self._messenger.send(scheduler, Decline(*lease, "job-id-taken"), now)]
         if known is not None:
             return [self._messenger.send(scheduler, Accept(*lease), now)]
+        if offer.options and offer.options.beside:
+            return self._on_beside(scheduler, offer, now)
         if offer.options and offer.options.recall:
             return self._on_recall(scheduler, offer, now)
         if adoption := adoption_for(self.held, scheduler, offer):
@@ -254,6 +259,16 @@ class ShardRunner:
             decline = Decline(offer.job, offer.shard, offer.epoch, code)
             return [self._messenger.send(scheduler, decline, now)]
         return [self.recalls.begin(self._hold(scheduler, offer, None, now))]
+
+    def _on_beside(self, origin: NodeId, offer: Offer, now: Instant) -> list[Effect]:
+        """Accept a command beside a resident program, which starts once its files are here."""
+        if adoption := self.beside.adoption_for(origin, offer):
+            return self._on_adopt(origin, adoption, now)
+        if refusal := self.beside.refusal(origin, offer):
+            return [self._messenger.send(origin, refusal, now)]
+        shard = self._hold(origin, offer, None, now)
+        effects = [*self._blobs.add(shard, self._me, is_in_batch=False), *self._start(now)]
+        return [*effects, self._messenger.send(origin, Accept(*shard.lease), now)]
 
     def _has_queued(self, job: JobId) -> bool:
         """Return whether a shard of this job waits here for its inputs or for a slot."""
@@ -512,6 +527,8 @@ class ShardRunner:
         for lease in ended:
             effects += self._drop(lease, now)
         effects += self._overdue.wake(now)
+        for end in self.beside.take_disowned(now):
+            effects += [StopShard(end.run), *self._finish(self._runs[end.run], end, now)]
         power_at = self.supply.next_deadline()
         look_at = self.schedule.look_at
         is_power_due = power_at is not None and power_at <= now
@@ -539,7 +556,7 @@ class ShardRunner:
         for lease, shard in list(self.held.items()):
             ends_at = shard.since + shard.run_ns
             ends_in_time = shard.state is RunState.RUNNING and ends_at <= until
-            if shard.state is not RunState.DONE and not ends_in_time:
+            if shard.state is not RunState.DONE and not (ends_in_time or shard.is_beside):
                 decline = Decline(*lease, "draining")
                 effects.append(self._messenger.send(shard.scheduler, decline, now))
                 effects += self._drop(lease, now)
@@ -621,9 +638,13 @@ class ShardRunner:
         """Queue the shards whose inputs have arrived, and start as many as slots and
         power allow.
         """
+        effects: list[Effect] = []
         for lease in self._blobs.take_ready():
-            self.schedule.ready(lease, now)
-        effects = self._make_way(now) if self._outages.may_stop(self._me) else []
+            if self.held[lease].is_beside:
+                effects += self._run_beside(self.held[lease], now)
+            else:
+                self.schedule.ready(lease, now)
+        effects += self._make_way(now) if self._outages.may_stop(self._me) else []
         unpowered: list[Lease] = []
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
             effects += self._run(self.held[lease], now)
@@ -652,6 +673,15 @@ class ShardRunner:
         )
         warning = self._reports.progress(shard, LogOutput(*shard.lease, text), now)
         return [shard.run_order(), *warning]
+
+    def _run_beside(self, shard: HeldShard, now: Instant) -> list[Effect]:
+        order = self.beside.begin(shard, now)
+        if isinstance(order, ShardFinished):
+            return self._finish(shard, order, now)
+        shard.state = RunState.RUNNING
+        shard.since = now
+        self._runs[shard.run] = shard
+        return [order]
 
     def _give_back_late(self, leases: list[Lease], now: Instant) -> list[Effect]:
         """Decline the queued shards for which earlier runs have left no power in time."""
@@ -686,7 +716,7 @@ class ShardRunner:
 
     def _watch_run(self, shard: HeldShard, now: Instant) -> None:
         """Have a run reported when it is overdue, if its coordinator can use such a report."""
-        if self._directory.knows(shard.scheduler) and not is_piped(shard.offer):
+        if self._directory.knows(shard.scheduler) and not (is_piped(shard.offer) or shard.access):
             slots = self.policy.slots
             speed = shard.speed * slots / (slots + self.bidder.replica_slots)
             self._overdue.watch(shard, round(shard.run_ns / speed), now)
@@ -695,6 +725,8 @@ class ShardRunner:
 
     def _finish(self, shard: HeldShard, event: ShardFinished, now: Instant) -> list[Effect]:
         """Record the end of a shard, and report it now or later with the rest of its batch."""
+        if shard.is_beside:
+            event = with_advice(shard, event)
         if shard.state is RunState.RUNNING:
             del self._runs[shard.run]
         shard.state = RunState.DONE
@@ -723,7 +755,8 @@ class ShardRunner:
         self._reports.discard(shard)
         self._cancel_timers(lease)
         is_running = shard.state is RunState.RUNNING
-        if is_running and has_grace_period(shard.offer.kind, shard.offer.options):
+        has_slot = is_running and not shard.is_beside
+        if has_slot and has_grace_period(shard.offer.kind, shard.offer.options):
             self.schedule.stop(lease, shard.run, now)
         else:
             self.schedule.end(lease)

@@ -1,0 +1,68 @@
+"""The `meshd resident exec` command, which runs a command beside a resident program."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from meshd.base.units import parse_mebibytes, parse_seconds
+from meshd.cli.completion import complete_node
+from meshd.cli.job import Submission, send_job
+from meshd.cli.job_options import (
+    Command,
+    Deadline,
+    Detach,
+    Files,
+    OutputSize,
+    naming_options,
+    program_keys,
+)
+from meshd.cli.job_run import follow_job
+from meshd.cli.output import Home, Json
+from meshd.cli.resident import Name
+from meshd.client.connection import Client
+from meshd.client.resident_exec import build_exec
+from meshd.host.adapters.terminal import working
+from protocols.errors import InputError
+
+Node = Annotated[
+    str, typer.Option("--on", help="Node on which the command runs.", autocompletion=complete_node)
+]
+
+
+def exec(
+    name: Name,
+    node: Node,
+    command: Command = None,
+    file: Files = None,
+    output_size: OutputSize = None,
+    deadline: Deadline = "1d",
+    detach: Detach = False,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Run a command on one node, with a program's folder and rights, and print its output.
+
+    The command finds the folder in $MESHD_FOLDER, and gets neither the program's files nor its
+    variables. It is a job, so it waits for the node's next contact. It also runs while the program
+    fails or is stopped, on a drained node, and on a full disk. Ctrl-C cancels it.
+
+    Example: meshd resident exec fire --on s-1-1 -- sh -c 'du -a $MESHD_FOLDER'
+    """
+    if not command:
+        raise InputError("usage", "give a command after a double dash")
+    keys = program_keys(command, None, file)
+    client = Client(home)
+    with naming_options(keys):
+        with working("reading the command's files"):
+            job = build_exec(
+                name,
+                command,
+                node,
+                files=keys["files"],
+                output_mb=None if output_size is None else parse_mebibytes(output_size),
+                deadline_s=parse_seconds(deadline),
+            )
+        accepted = send_job(client, job, Submission())
+    follow_job(client, accepted, live=True, detach=detach, json=json)

@@ -1,0 +1,21 @@
+"""Describes a node's resident programs to the scheduler, which runs commands beside them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from meshd.core.effects import ProgramAccess
+from meshd.scheduler.jobs.holder.beside import HostedProgram
+from meshd.scheduler.residents.member import ResidentMember
+from protocols.jobspec import ResidentSpec
+
+
+def hosted_programs(member: ResidentMember) -> Iterator[HostedProgram]:
+    """Yield each program that has a folder here, with the rights of the version that last ran."""
+    for copy in member.installed():
+        row = copy.row
+        version = row.current or row.wanted
+        settings = version.settings if version else ResidentSpec()
+        ports = settings.ports or (row.name,)
+        access = ProgramAccess(row.program, row.name, ports, settings.services or ())
+        yield HostedProgram(row.origin, access, row.is_discarded)
