@@ -99,7 +99,7 @@ class EnergyConservation(Invariant):
         elif isinstance(step.event, ReplicaLoadChanged):
             battery.replica_w = craft.work_w * min(1.0, step.event.slots / host.config.work.slots)
         for effect in step.effects:
-            if isinstance(effect, RunShard):
+            if isinstance(effect, RunShard) and not effect.beside:
                 slot_w = craft.work_w / host.config.work.slots
                 battery.runs[effect.run] = slot_w * (effect.cores or 1) * effect.speed
                 self.reached["a hot node was throttled"] += effect.speed < 1

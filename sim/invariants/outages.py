@@ -25,7 +25,7 @@ class OutagePlanning(Invariant):
 
     def after_event(self, host: Host, step: Step) -> None:
         for effect in step.effects:
-            if type(effect) is RunShard:
+            if type(effect) is RunShard and not effect.beside:
                 is_clear = not _meets_outage(host, host.id, step.local_time)
                 require(is_clear, "no shard starts during an announced outage", host.name)
             elif type(effect) is Note and effect.code.startswith("node-"):

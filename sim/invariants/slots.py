@@ -41,7 +41,7 @@ class SlotUse(Invariant):
         for effect in step.effects:
             if isinstance(effect, StopShard):
                 running.pop(effect.run, None)
-            elif isinstance(effect, RunShard) and effect.run in held:
+            elif isinstance(effect, RunShard) and effect.run in held and not effect.beside:
                 self._check_size(host, held[effect.run], running.values())
                 self._check_order(host, held[effect.run], running.values(), step.local_time)
                 running[effect.run] = Running(held[effect.run].offer, step.local_time)
