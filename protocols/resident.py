@@ -171,6 +171,8 @@ class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing
     """The stamp of the takeover that has won if the state is `taken-over`, and otherwise 0."""
     metrics: ResidentMetrics = {}
     """The numbers that the running process has set. They end with that process."""
+    rollback: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] = ""
+    """The output of the ordered version's last run if that version is rolled back, or else ""."""
 
 
 class ResidentReportSeen(msgspec.Struct, frozen=True, array_like=True, tag="residing-seen"):

@@ -31,7 +31,9 @@ from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.residents.history import VersionHistory
 from meshd.scheduler.residents.peers import node_view, operator_refusal
+from meshd.scheduler.residents.rollback_reason import reason_in
 from meshd.scheduler.residents.rollout import NODE_ROW, PROGRAM_ROW, NodeRow, ProgramRow, Rollout
+from meshd.scheduler.residents.secrets import masked_report
 from meshd.scheduler.standing.collection import ASKED_MAX
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
@@ -140,6 +142,8 @@ class ResidentOrigin:
             self._issue(rollout, now)
         self.history.restore(started.rows, self.rollouts)
         self.history.make_room()
+        for rollout in self.rollouts.values():
+            self._mask_reports(rollout)
 
     def on_command(
         self, request: StartResident | StopResident | RemoveResident, now: Instant
@@ -150,6 +154,7 @@ class ResidentOrigin:
                 before = rollout.row.order.spec or rollout.row.stopped_spec
                 rollout.start(request, job_specs.decode(request.spec), now)
                 self.history.record(rollout.row, before if request.updates else None, now)
+                self._mask_reports(rollout)
             case StopResident() if request.nodes:
                 rollout.leave_out(request.nodes, now)
             case StopResident() if rollout.goal != "remove":
@@ -161,6 +166,12 @@ class ResidentOrigin:
         self.history.make_room()
         rows = [member.persist() for member in rollout.nodes.values()]
         return [rollout.persist(), *rows, *self._evict_tombstone(), *self.history.flush()]
+
+    def _mask_reports(self, rollout: Rollout) -> None:
+        """Mask the reports from before a value was secret, or that release 0.9.0 has stored."""
+        if values := self.history.masked.get(rollout.name):
+            for member in rollout.nodes.values():
+                member.report = member.report and masked_report(member.report, values)
 
     def _ensure(self, name: str) -> Rollout:
         return self.rollouts.setdefault(name, Rollout(ProgramRow(ResidentOrder(name))))
@@ -219,6 +230,8 @@ class ResidentOrigin:
             last = member.report
             if last and last.booted_at == report.booted_at and last.sent_at > report.sent_at:
                 return []
+            report = masked_report(report, self.history.masked.get(report.name, ()))
+            report = replace(report, rollback=reason_in(report, last))
             effects = self._record(self.rollouts[report.name], member, report, now)
         if report.goal is not None:  # A refusal is not retransmitted.
             seen = ResidentReportSeen(report.name, report.sent_at)

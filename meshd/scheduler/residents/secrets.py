@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from meshd.base.resident_variables import SECRETS_VARIABLE
 from protocols.jobspec import JobSpec
-from protocols.resident import LOG_CHARS_MAX
+from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, ResidentReport
 
 MASK = "***"
 """The text that takes the place of a secret's value."""
@@ -71,10 +71,24 @@ def mask_output(text: str, values: Collection[str]) -> str:
             length = _overlap(text[max(0, cut.start() - len(value)) : cut.start()], value)
             if length >= FRAGMENT_CHARS:
                 spans.append((cut.start() - length, cut.start()))
-        length = _overlap(value, text)
-        if length >= (1 if len(text) >= LOG_CHARS_MAX else FRAGMENT_CHARS):
-            spans.append((0, length))
+    if len(text) >= LOG_CHARS_MAX:
+        spans += _cut_start(text, values)
     return _replace_spans(text, spans)
+
+
+def mask_cut_start(text: str, values: Collection[str]) -> str:
+    """Mask the end of a value with which a text begins, because its start may have been dropped."""
+    return _replace_spans(text, _cut_start(text, values))
+
+
+def masked_report(report: ResidentReport, values: Collection[str]) -> ResidentReport:
+    """Return a report whose texts are masked, which a node of release 0.9.0 does not do itself."""
+    return replace(
+        report,
+        error=mask_output(report.error, values)[:ERROR_CHARS_MAX],
+        log=mask_output(report.log, values)[-LOG_CHARS_MAX:],
+        rollback=mask_output(report.rollback, values)[-LOG_CHARS_MAX:],
+    )
 
 
 def split_unfinished(text: str, values: Collection[str]) -> tuple[str, str]:
@@ -97,6 +111,10 @@ def _copies(text: str, values: Collection[str]) -> Iterator[tuple[int, int]]:
         while at >= 0:
             yield at, at + len(value)
             at = text.find(value, at + 1)
+
+
+def _cut_start(text: str, values: Collection[str]) -> list[tuple[int, int]]:
+    return [(0, length) for value in values if (length := _overlap(value, text))]
 
 
 def _overlap(left: str, right: str) -> int:
