@@ -31,8 +31,7 @@ _EXPLANATIONS: dict[str, str] = {
         "the program is down and will be restarted; see: meshd resident logs {name}"
     ),
     ResidentState.ROLLED_BACK: (
-        "version {version} kept failing, so the node went back to the last proven version; see: "
-        "meshd resident logs {name}"
+        "version {version} kept failing, so the node went back to the last proven version"
     ),
     ResidentState.STOPPING: "the stop is not confirmed yet, so the program may still run",
     ResidentState.STOPPED_LOCALLY: (
@@ -66,6 +65,9 @@ _EXPLANATIONS: dict[str, str] = {
     "certificate-revoked": "the certificate was revoked, so no order or report gets through",
 }
 """The explanation of each state or code of a node that calls for patience or action."""
+
+_ROLLBACKS_SHOWN = 3
+"""Number of different outputs of a rejected version that `show` prints."""
 
 _DOWN_AFTER_ROLLBACK = (
     "version {version} kept failing, and the last proven version is down too; a rollback does not "
@@ -146,6 +148,7 @@ def print_summary(summary: dict[str, Any]) -> None:
     _print_metrics(summary["nodes"])
     if notes := list(_notes(summary)):
         print_line("", *notes)
+    _print_rollbacks(summary["nodes"])
 
 
 def print_history(versions: list[dict[str, Any]]) -> None:
@@ -185,6 +188,20 @@ def print_logs(rows: list[dict[str, Any]], missing: list[str]) -> None:
             print_line(f"{name}: last error: {row['error']}")
     if missing:
         print_line(_missing_note(missing))
+
+
+def _print_rollbacks(nodes: list[dict[str, Any]]) -> None:
+    """Print the last output of a rejected version, once for all nodes on which it was the same."""
+    names_by_output = defaultdict(list)
+    for node in nodes:
+        if node.get("rollback"):
+            names_by_output[node["rollback"]].append(node["node_name"])
+    outputs = list(names_by_output.items())
+    for output, names in outputs[:_ROLLBACKS_SHOWN]:
+        print_line("", f"{some_names(names, 5)}: the last output before the rollback was:")
+        print_line(*(f"  | {line}" for line in output.splitlines()))
+    if others := [name for _, names in outputs[_ROLLBACKS_SHOWN:] for name in names]:
+        print_line("", f"{some_names(others, 5)}: --json has the output before the rollback")
 
 
 def _notes(summary: dict[str, Any]) -> Iterator[str]:

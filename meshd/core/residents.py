@@ -178,6 +178,8 @@ class ResidentNodeView:
     is_left_out: bool = False
     metrics: dict[str, float] = field(default_factory=dict)
     """The numbers that the process which ran at the time of the report had set."""
+    rollback: str = ""
+    """The output of the last run of a version that the node has rolled back, or ""."""
 
 
 @dataclass(frozen=True, slots=True)

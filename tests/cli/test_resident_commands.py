@@ -130,6 +130,7 @@ def test_a_canary_whose_old_version_fails_too_has_still_rejected_the_update(opti
     text = capsys.readouterr().out
     assert "s-1: will not get version 2" in text and "another --canary" not in text
     assert "s-2: version 2 kept failing, and the last proven version is down too" in text
+    assert "  | ValueError: no such band" in text and "in migrate" in text
     assert repeated["version"] == 3
     assert [node["canary"] for node in repeated["nodes"]] == [False, True]
 

@@ -304,6 +304,7 @@ class ResidentsApi:
             age_s=_age_s(view),
             code="" if is_stopped else absence_code(self._context, view.node),
             problems=node_problems(self._context, view.node),
+            rollback=view.rollback,
             metrics=view.metrics,
         )
 

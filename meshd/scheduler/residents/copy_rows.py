@@ -111,6 +111,10 @@ class CopyRow(msgspec.Struct, array_like=True):
     """Whether this is the tombstone of a copy that has moved to another origin."""
     suspects: tuple[SuspectLetter, ...] = ()
     """The letters on which the program was working at its last failure, until they are taken."""
+    rollback: str = ""
+    """The output of the last run of `wanted` if that has been rolled back, and otherwise ""."""
+    secrets: tuple[str, ...] = ()
+    """The values of the program's present and replaced secrets, which serve only for masking."""
 
     @property
     def key(self) -> str:

@@ -522,6 +522,7 @@ class ResidentMember:
             restarts=row.restarts,
             error=with_advice(row.error, row.suspects, row.name, my_name),
             log=row.log,
+            rollback=row.rollback,
             metrics=process.metrics if process and not process.is_ending else {},
         )
 

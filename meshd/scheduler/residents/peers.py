@@ -34,4 +34,5 @@ def node_view(
         sandbox,
         age_ns,
         metrics=report.metrics,
+        rollback=report.rollback,
     )

@@ -14,6 +14,14 @@ from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.core.folder_quota import SPACE_CODES
 from meshd.scheduler.residents.bad_letters import suspects_after_failure
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
+from meshd.scheduler.residents.rollback_reason import last_failed_run
+from meshd.scheduler.residents.secrets import (
+    mask,
+    mask_cut_start,
+    mask_output,
+    remember,
+    split_unfinished,
+)
 from protocols.errors import InputError
 from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, Goal, ResidentOrder, ResidentState
 from protocols.resident_metrics import merge_metrics
@@ -92,6 +100,9 @@ class Supervisor:
         self._is_leaving = False
         self._effects: list[Effect] = []
         """The effects that the next `review` returns."""
+        self._unfinished = ""
+        """The end of the output, which is withheld because it may be the start of a secret."""
+        self._mask_secrets()  # Release 0.9.0 may have written the row.
 
     @property
     def state(self) -> ResidentState:
@@ -133,11 +144,21 @@ class Supervisor:
         if version is not None and version != row.wanted:
             row.wanted = version
             row.is_rejected = False
+            row.rollback = ""
+            self._mask_secrets()
         if row.found and order.stamp >= row.found.stamp:
             self._settle_found_folder(row.found.program, order)
         if version is not None and not row.program:
             tag = blake2b(f"{row.key} {order.stamp}".encode(), digest_size=8).hexdigest()
             row.program = f"{row.name}-{tag}"
+
+    def _mask_secrets(self) -> None:
+        """Learn the secrets of the row's versions, and mask them in its texts."""
+        row = self.row
+        versions = (row.proven, row.current, row.wanted)
+        row.secrets = remember(row.secrets, *(each.spec for each in versions if each))
+        row.log = mask_output(row.log, row.secrets)[-LOG_CHARS_MAX:]
+        row.error = mask_output(row.error, row.secrets)[:ERROR_CHARS_MAX]
 
     def _settle_found_folder(self, program: str, order: ResidentOrder) -> None:
         """Give the program the folder that a restore has found, or delete that at its removal."""
@@ -214,6 +235,8 @@ class Supervisor:
 
     def on_ended(self, message: str, now: Instant, code: str = "") -> None:
         """Record the end of the process. Any end that was not asked for is a failure."""
+        self._append(mask_output(self._unfinished, self.row.secrets))
+        self._unfinished = ""
         if self.process and not self.process.is_ending:
             self._fail(message or "it returned, but a resident program must keep running", now)
             self.row.is_out_of_space |= code in SPACE_CODES
@@ -222,7 +245,18 @@ class Supervisor:
         self.process = None
 
     def log(self, text: str) -> None:
-        self.row.log = (self.row.log + _encodable(text))[-LOG_CHARS_MAX:]
+        """Add a program's output to its log, without its secrets."""
+        secrets = self.row.secrets
+        text = _encodable(text)
+        if len(text) >= LOG_CHARS_MAX:  # The driver may have dropped what came before it.
+            self._unfinished = ""
+            text = mask_cut_start(text, secrets)
+        ready, unfinished = split_unfinished(self._unfinished + text, secrets)
+        self._unfinished = unfinished[-LOG_CHARS_MAX:]
+        self._append(mask(ready, secrets))
+
+    def _append(self, text: str) -> None:
+        self.row.log = (self.row.log + text)[-LOG_CHARS_MAX:]
 
     def _fail(self, reason: str, now: Instant) -> None:
         row = self.row
@@ -234,8 +268,9 @@ class Supervisor:
         row.restarts += 1
         if self.process:  # After a crash of the node, nobody knows what it had read.
             row.suspects = suspects_after_failure(row.suspects, self.process.letters)
-        row.error = _encodable(f"version {number} failed: {reason}")[:ERROR_CHARS_MAX]
-        self.log(f"[{row.error}]\n")
+        reason = mask_output(_encodable(reason), row.secrets)
+        row.error = f"version {number} failed: {reason}"[:ERROR_CHARS_MAX]
+        self._append(f"[{row.error}]\n")
         self._effects.append(
             Note("resident-failed", {"program": row.name, "version": number, "message": row.error})
         )
@@ -312,10 +347,11 @@ class Supervisor:
         elif row.current and self._should_roll_back():
             number = row.current.number
             why = "for lack of space" if row.is_out_of_space else f"after {row.failures} failures"
-            self.log(f"[version {number} was rolled back {why}]\n")
+            self._append(f"[version {number} was rolled back {why}]\n")
             note = Note("resident-rolled-back", {"program": row.name, "version": number})
             self._effects.append(note)
             row.is_rejected = row.current == row.wanted
+            row.rollback = last_failed_run(row.log, row.error) if row.is_rejected else ""
             self._switch_to(row.proven)
 
     def _switch_to(self, version: Version | None) -> None:

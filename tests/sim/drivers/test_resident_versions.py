@@ -148,3 +148,4 @@ def test_an_origin_that_has_lost_its_disk_asks_for_the_whole_program(mesh):
     assert refusal(ground.revert_resident, "fire", 1) == "unknown-version"
     whole = {"files": ["fire.py"], "secrets": {"API_KEY": None}}
     assert refusal(ground.update_resident, "fire", "fire:watch", **whole) == "secret-missing"
+    assert [each["log"] for each in ground.resident_logs("fire")] == ["logging in with ***\n"] * 2

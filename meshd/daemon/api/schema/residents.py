@@ -128,6 +128,10 @@ class ResidentNode(msgspec.Struct):
     """Whether the node waits for the canaries. If it fails meanwhile, `state` shows the failure."""
     left_out: bool = False
     """Whether the node has been taken out of the program, so that updates skip it."""
+    rollback: str = ""
+    """While the node has rolled the latest version back, the end of the output of that version's
+    last run, with its traceback; otherwise empty.
+    """
 
 
 class ResidentSummary(msgspec.Struct):

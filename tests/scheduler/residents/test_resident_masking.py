@@ -1,0 +1,145 @@
+"""The masking of secrets, and the reason for a rollback, on nodes and in reports of 0.9.0."""
+
+from __future__ import annotations
+
+import random
+from itertools import pairwise
+
+import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from meshd.core import ResidentLogged
+from meshd.core.residents import RemoveResident, StartResident, StopResident
+from meshd.scheduler.residents import member, supervisor
+from meshd.scheduler.residents.history import MASKED_ROW
+from meshd.scheduler.residents.secrets import (
+    MASKED_VALUES_MAX,
+    mask,
+    mask_output,
+    remember,
+    split_unfinished,
+)
+from protocols.jobspec import JobSpec, ResidentSpec, ShardSpec
+from protocols.resident import LOG_CHARS_MAX
+from sim.engine.modelled_residents import resident_command
+from tests.scheduler.residents.resident_fleet import Fleet, running
+
+KEY = "kingfisher-4471-walnut"
+
+
+def secret(value):
+    return {"API_KEY": value, "MESHD_SECRETS": "API_KEY"}
+
+
+def order_secret(fleet, value, *, updates=True):
+    """Order a version with a secret for both nodes at once, and return the warnings."""
+    shard = ShardSpec(command=resident_command("good"))
+    settings = ResidentSpec(healthy_after_s=10)
+    job = JobSpec("fire", "command", (shard,), env=secret(value), resident=settings)
+    nodes = tuple(fleet.world.host(name).id for name in "bc")
+    canaries = nodes if updates else ()
+    return fleet.ask(StartResident("fire", msgpack.encode(job), nodes, (), updates, canaries))
+
+
+def write(fleet, text):
+    fleet.world.inject(fleet.world.host("b"), ResidentLogged(fleet.run_at("b"), text))
+
+
+@pytest.fixture(params=["0.9.0", "0.10.0"])
+def release(request, monkeypatch):
+    """Let members behave as those of a release. Release 0.9.0 masks nothing and keeps no reason."""
+    if request.param == "0.9.0":
+        describe = member.ResidentMember._describe
+        monkeypatch.setattr(supervisor, "remember", lambda *arguments: ())
+        monkeypatch.setattr(
+            member.ResidentMember,
+            "_describe",
+            lambda *given: replace(describe(*given), rollback=""),
+        )
+    return request.param
+
+
+def test_output_is_masked_alike_however_it_is_split_into_writes() -> None:
+    rng = random.Random(1)
+    for _ in range(500):
+        values = ["".join(rng.choices("ab", k=rng.randint(1, 5))) for _ in range(2)]
+        text = "".join(rng.choices("abc", k=30)) + "\n"
+        shown = pending = ""
+        for begin, end in pairwise([0, *sorted(rng.sample(range(31), 6)), 31]):
+            ready, pending = split_unfinished(pending + text[begin:end], values)
+            shown += mask(ready, values)
+        assert shown == mask(text, values) and not any(value in shown for value in values)
+
+
+def test_what_remains_of_a_secret_in_a_cut_text_is_masked() -> None:
+    assert mask_output(f"[failed: {KEY[:9]}]\n{KEY[:6]}", [KEY]) == "[failed: ***]\n***"
+    assert mask_output(KEY[5:].ljust(LOG_CHARS_MAX), [KEY]).strip() == "***"
+    assert mask_output(f"error: {KEY}", [f"-----BEGIN KEY-----\n{KEY}\n"]) == "error: ***"
+    assert mask_output("the king is back", [KEY]) == "the king is back"
+
+
+def test_only_the_latest_values_are_remembered() -> None:
+    values = [f"value {number}" for number in range(MASKED_VALUES_MAX + 1)]
+    specs = [JobSpec("fire", "command", (ShardSpec(),), env=secret(value)) for value in values]
+    assert list(remember((), *specs)) == values[1:]
+
+
+def test_no_report_shows_a_secret_across_writes_a_rotation_and_a_restart(release) -> None:
+    fleet = Fleet()
+    order_secret(fleet, KEY, updates=False)
+    fleet.wait(12)
+    write(fleet, f"key {KEY[:12]}")
+    fleet.wait(5)
+    assert fleet.shown()["b"].log in ("key ", "key ***")
+    write(fleet, f"{KEY[12:]}\n")
+    for value in ("second-value", "third-value"):
+        order_secret(fleet, value)
+        fleet.wait(12)
+    fleet.reboot("a")
+    write(fleet, f"{KEY} second-value third-value\n")
+    fleet.wait(30)
+    assert fleet.shown()["b"].log == "key ***\n*** *** ***\n"
+    assert (KEY in fleet.row("b").log) == (release == "0.9.0")
+    fleet.ask(StopResident("fire"))
+    fleet.ask(RemoveResident("fire"))
+    fleet.wait(15)
+    assert not any(KEY.encode() in row for row in fleet.backup("a").values())
+    assert MASKED_ROW.prefix + "fire" not in fleet.backup("a")
+
+
+def test_a_value_that_becomes_secret_leaves_the_report_of_a_silent_node() -> None:
+    fleet = running()
+    write(fleet, f"{KEY}\n")
+    fleet.wait(5)
+    fleet.world.kill("b")
+    order_secret(fleet, KEY)
+    assert fleet.shown()["b"].log == "***\n"
+
+
+def test_the_reason_for_a_rollback_lasts_as_long_as_the_rollback(release) -> None:
+    fleet = running()
+    fleet.update("second", "crash", canary="b")
+    fleet.wait(30)
+    reason = "[version 2 failed: exit status 1]\n[version 2 was rolled back after 3 failures]\n"
+    write(fleet, "x" * LOG_CHARS_MAX)
+    fleet.wait(30)
+    fleet.reboot("a")
+    fleet.reboot("b")  # The crash counts as a failure of the old version.
+    fleet.wait(60)
+    shown = fleet.shown()["b"]
+    assert shown.error.startswith("version 1 failed") and "version 2" not in shown.log
+    assert shown.rollback == reason and not fleet.shown()["c"].rollback
+    fleet.update("third", canary="b")
+    assert not fleet.shown()["b"].rollback
+
+
+def test_the_reason_for_a_rollback_crosses_a_gap() -> None:
+    fleet = running()
+    fleet.update("second", "crash", canary="b")
+    fleet.world.kill("a")
+    fleet.wait(30)
+    write(fleet, "x" * LOG_CHARS_MAX)
+    fleet.world.restart("a")
+    fleet.wait(120)
+    assert fleet.shown()["b"].rollback.startswith("[version 2 failed: exit status 1]\n")
