@@ -482,7 +482,11 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "resident-exists": (
             "A resident program with this name exists, or the node runs another origin's.",
-            "Use `meshd resident update`, or choose another name.",
+            "Use `meshd resident update` or `run --take-over`, or choose another name.",
+        ),
+        "takeover-not-allowed": (
+            "A node without an operator refuses to hand a resident program to another origin.",
+            "Start its daemon with `--allow-takeover`, or give the nodes certificates.",
         ),
         "resident-full": (
             "A node runs, or has started, its maximum number of resident programs.",

@@ -192,6 +192,7 @@ class LocalDaemonGroup:
             city="" if satellite else site,
             craft="none" if craft is None else craft.name,
             allow_command=self._environment.options.allow_commands,
+            allow_takeover=True,
             **daemon_settings(_hardware_of(name, computer)),
         )
         if isinstance(self._environment, RealEnvironment):
