@@ -129,8 +129,8 @@ class ResidentNode(msgspec.Struct):
     left_out: bool = False
     """Whether the node has been taken out of the program, so that updates skip it."""
     rollback: str = ""
-    """While the node has rolled the latest version back, the end of the output of that version's
-    last run, with its traceback; otherwise empty.
+    """The end of the output of the latest version's last run, with its traceback, for as long as
+    the node has rolled that version back; otherwise empty.
     """
 
 
