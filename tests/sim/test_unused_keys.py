@@ -63,7 +63,7 @@ ALWAYS_USED = {
     "start-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb"
     " take_over",
     "update-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb",
-    "revert-resident": "name canary",
+    "revert-resident": "name version canary",
     "stop-resident": "name on",
     "fill-disk": "how",
     "flip-bit": "blob name",

@@ -95,6 +95,37 @@ async def local_stop_without_a_copy(mesh):
     return await mesh.ask("a", StopResident("x", True), "/residents/x/stop", {"here": True})
 
 
+async def take_out(mesh, node, *, here=False):
+    body = StopResident("x", here, (mesh.id_of(node),))
+    return await mesh.ask("a", body, "/residents/x/stop", {"here": here, "nodes": [node]})
+
+
+@row("usage", "takes no --on")
+async def local_stop_of_some_nodes(mesh):
+    done(await start(mesh))
+    return await take_out(mesh, "a", here=True)
+
+
+@row("unknown-resident", "x was started by b; take nodes out there", "ab")
+async def taking_a_node_out_of_a_resident_from_another_node(mesh):
+    await start_from_b(mesh)
+    return await take_out(mesh, "a")
+
+
+@row("unknown-node", "x does not run on b", "ab")
+async def taking_out_a_node_without_the_resident(mesh):
+    done(await start(mesh))
+    return await take_out(mesh, "b")
+
+
+@row("unknown-resident", "every node of x has been taken out")
+async def update_of_a_resident_without_nodes(mesh):
+    done(await start(mesh))
+    done(await take_out(mesh, "a"))
+    body = StartResident("x", msgpack.encode(SPEC), (), updates=True)
+    return await mesh.ask("a", body, "/residents/x/update", {"spec": SPEC})
+
+
 @row("not-finished", "stop it first")
 async def removal_of_a_running_resident(mesh):
     done(await start(mesh))
