@@ -72,6 +72,7 @@ def check_jobs(owner: Mesh, fire: Mesh, namesake: Mesh) -> None:
     assert len(fire.jobs()) == 1
     assert namesake.jobs() == []
     assert_refused(fire.job, private)
+    assert_refused(fire.exec_resident, "fire", ["true"], on="a")
     assert_refused(fire.run, job, id="private")
     assert_refused(namesake.cancel, own)
     assert_refused(Client().post, "/v1/stop")

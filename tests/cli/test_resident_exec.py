@@ -1,0 +1,97 @@
+"""`meshd resident exec` on real daemons, one of which has a disk that is full to its last byte."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from contextlib import ExitStack
+
+import pytest
+
+from meshd.client import Mesh
+from tests.cli.conftest import WITHIN_S, meshd, up
+from tests.patience import until
+
+pytestmark = [pytest.mark.long, pytest.mark.linux("mounts a tmpfs")]
+
+
+@pytest.fixture
+def homes(tmp_path_factory):
+    """Yield the homes of a station, and of a satellite whose only disk is a small tmpfs."""
+    folder = tmp_path_factory.mktemp("exec")
+    ground = folder / "ground"
+    disk = folder / "disk"
+    disk.mkdir()
+    mount = ["mount", "-t", "tmpfs", "-o", "size=40m", "none", disk]
+    if subprocess.run(mount, check=False, capture_output=True).returncode:
+        pytest.skip("mounting a tmpfs needs root")
+    with ExitStack() as cleanup:
+        cleanup.callback(subprocess.run, ["umount", "--lazy", disk], check=True)
+        address = up(ground, "--name", "ground")["addresses"][0]
+        cleanup.callback(meshd, "down", home=ground)
+        (disk / "tmp").mkdir()
+        flags = ("--name", "sat", "--allow-command", "--slots", "0", "--bootstrap", address)
+        up(disk / "sat", *flags, TMPDIR=str(disk / "tmp"))
+        cleanup.callback(meshd, "down", home=disk / "sat")
+        until(lambda: len(Mesh(ground).nodes()) == 2, WITHIN_S)
+        yield ground, disk / "sat"
+
+
+def fill(path) -> None:
+    with path.open("wb", buffering=0) as file, pytest.raises(OSError, match="No space"):
+        file.writelines(bytes(4_096) for _ in range(20_000))
+
+
+def test_a_command_repairs_a_full_disk(homes, tmp_path) -> None:
+    home, sat = homes
+    ground = Mesh(home)
+
+    def beside(script: str):
+        where = ("--home", str(home), "--on", "sat")
+        return meshd("resident", "exec", "fire", *where, "--", "sh", "-c", script)
+
+    def result(script: str, **options) -> bytes:
+        job = ground.exec_resident("fire", ["sh", "-c", script], on="sat", **options)
+        ground.wait(job)
+        return ground.result(job)[0]
+
+    def problems() -> list[str]:
+        return [each["code"] for each in ground.resident("fire")["nodes"][0]["problems"]]
+
+    failed_job = 6  # The exit code of `meshd job run`.
+    ground.start_resident("fire", ["false"], on="sat", env={"WORD": "private"})
+    until(lambda: ground.resident("fire")["nodes"][0]["restarts"], WITHIN_S)
+    (folder,) = (path for path in (sat / "resident-data").iterdir() if path.is_dir())
+    picture = os.urandom(200_000)
+    (folder / "picture").write_bytes(picture)
+    assert result("cat $MESHD_FOLDER/picture") == picture
+    ground.stop_resident("fire")
+
+    fill(folder / "spool")
+    until(lambda: shutil.disk_usage(sat).free == 0, WITHIN_S)
+    listing = beside("cd $MESHD_FOLDER; echo looking$WORD >&2; du -a; seq 1000")
+    assert (listing.code, listing.err) == (0, "looking\n")
+    assert "./spool" in listing.out
+    assert listing.out.endswith("999\n1000\n")
+    until(lambda: "disk-full" in problems(), WITHIN_S)
+    assert result("head -c 16384 $MESHD_FOLDER/picture") == picture[:16_384]
+    too_much = beside("cat $MESHD_FOLDER/picture >/dev/null; seq 10000")
+    assert too_much.code == failed_job
+    assert "the command has run, but its node has no room for its output" in too_much.err
+    failed = beside("echo no such table >&2; exit 3")
+    assert failed.code == failed_job
+    assert "exit code 3" in failed.err
+    assert shutil.disk_usage(sat).free == 0
+
+    (tmp_path / "mend.sh").write_text('rm -v "$MESHD_FOLDER/spool"')
+    assert b"removed" in result("sh mend.sh", files=["mend.sh"], folder=tmp_path)
+    until(lambda: "disk-full" not in problems(), WITHIN_S)
+
+    script = "touch $MESHD_FOLDER/begun; sleep 2; wc -c <$MESHD_FOLDER/picture"
+    job = ground.exec_resident("fire", ["sh", "-c", script], on="sat")
+    until((folder / "begun").exists, WITHIN_S)
+    ground.remove_resident("fire")
+    ground.wait(job)
+    assert ground.result(job) == [b"200000\n"]
+    until(lambda: not folder.exists(), WITHIN_S)
