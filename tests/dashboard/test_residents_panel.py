@@ -1,4 +1,4 @@
-"""The page shows the rollout of a resident program, with its error as text."""
+"""The page shows the rollout of a resident program, with its metrics and its error as text."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import Browser, expect
 
 from meshd.client import Mesh
+from tests.cli.conftest import meshd
 from tests.dashboard.browser import daemon, visit, wait
 
 pytestmark = pytest.mark.long
@@ -20,7 +21,11 @@ def test_bad_update_is_shown_as_rolled_back(browser: Browser, tmp_path: Path) ->
         wait(page, "true")
         page.keyboard.press("Escape")
         panel = page.get_by_label("Rollout of fire")
-        Mesh(home).start_resident("fire", ["sleep", "600"], on=["a"], healthy_after_s=1)
+        script = "meshd resident heartbeat queue=12 load=0.25; sleep 600"
+        Mesh(home).start_resident("fire", ["sh", "-c", script], on=["a"], healthy_after_s=1)
+        expect(panel).to_contain_text("load 0.25queue 12")
+        for command in (("resident", "show", "fire"), ("top",)):
+            assert "load=0.25 queue=12" in meshd(*command, home=home).out
         expect(panel).to_contain_text("Latest version: 1. Nodes: 1 running.")
         Mesh(home).update_resident(
             "fire", ["sh", "-c", "echo '<b>no band' >&2; exit 1"], canary=["a"], healthy_after_s=60

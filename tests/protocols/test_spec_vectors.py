@@ -368,4 +368,5 @@ def test_every_code_is_explained() -> None:
     # A libp2p client never gets these codes: it gives full ids and cannot cancel or retry jobs.
     for_owners = {"ambiguous-job", "not-running", "not-leading", "not-retryable", "no-receipts"}
     for_owners.add("bad-bound")  # It arises only where a token is issued or narrowed.
+    for_owners.add("bad-request")  # It refuses the metrics of a heartbeat, in the control API.
     assert sorted(codes_in_use() - explained - for_owners) == []
