@@ -63,10 +63,6 @@ def top(
     def snapshot() -> dict[str, Any]:
         return {part: client.get(f"/v1/{part}") for part in PARTS}
 
-    def fitted_screen() -> list[str]:
-        size = shutil.get_terminal_size()
-        return screen(now, before, size.lines, size.columns)
-
     now = before = snapshot()
     if json:
         print_json(now)
@@ -74,14 +70,19 @@ def top(
         print_line(*screen(now, before, sys.maxsize))
     else:
         with suppress(KeyboardInterrupt), full_screen() as show:
-            lines = fitted_screen()
+            lines = _fitted_screen(now, before)
             while show(lines, interval) != "q":
                 try:
                     before = now
                     now = snapshot()
-                    lines = fitted_screen()
+                    lines = _fitted_screen(now, before)
                 except MeshError as error:  # The daemon may be restarting.
                     lines = [f"meshd: {error.message}", "retrying; press q to quit"]
+
+
+def _fitted_screen(now: dict[str, Any], before: dict[str, Any]) -> list[str]:
+    size = shutil.get_terminal_size()
+    return screen(now, before, size.lines, size.columns)
 
 
 def screen(
