@@ -27,6 +27,8 @@ from tests.docs.blocks import Block, Step
 from tests.free_ports import free_port
 
 ERROR = re.compile(r"^meshd: (warning:)?.* (\[[a-z-]+\])$", re.MULTILINE)
+QUOTED_TRACEBACK = re.compile(r"^  \| Traceback ", re.MULTILINE)
+"""The start of a program's traceback, which `meshd resident show` quotes after a rollback."""
 EXACT = re.compile(
     r"cat |python (?!-m meshd.examples.diloco|/tmp/mesh/primes.py)"
     r"|meshd (route|links|region show) .*--(at|from) 20"
@@ -98,7 +100,7 @@ def fault_of(step: Step, code: int, printed: str) -> str | None:
     if step.typed.startswith("until "):  # the tries before the last one are meant to fail
         printed = re.sub(r"\A(?:meshd: (?!warning:).*\n)+", "", printed)
     errors = ERROR.findall(step.shown)
-    if ERROR.findall(printed) != errors or "Traceback" in printed:
+    if ERROR.findall(printed) != errors or "Traceback" in QUOTED_TRACEBACK.sub("", printed):
         return "unexpected error, or none"
     if bool(code) != any(not is_warning for is_warning, _ in errors):
         return f"exit code {code}"
