@@ -497,7 +497,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Set the variable in your environment, and name it with `--secret`.",
         ),
         "unknown-resident": (
-            "The daemon has no such resident program, or another node must update it.",
+            "The node has no such resident program, or only another node may change it.",
             "List the programs with `meshd resident ls`.",
         ),
         "foreign-operator": (

@@ -139,6 +139,7 @@ JOBS = (
         "",
         "resident-full",
     ),
+    Limit("commands beside programs that one node runs", "meshd.scheduler.jobs:COMMANDS_MAX"),
     Limit("versions in a resident program's history", "meshd.scheduler.residents:VERSIONS_MAX"),
     Limit("masked values of a program's secrets", "meshd.scheduler.residents:MASKED_VALUES_MAX"),
     Limit(

@@ -55,11 +55,11 @@ def test_a_command_frees_a_disk_that_its_program_has_filled(mesh):
     mesh.run_for(30)
     assert [each["code"] for each in a.resident("fire")["nodes"][0]["problems"]] == ["disk-full"]
     assert output(a, submit(a, "ls $MESHD_FOLDER")) == b"spool\n"
-    with pytest.raises(MeshError, match="has run, but its node has no room for its output"):
-        output(a, submit(a, f"{COUNT}; seq 10000"))
+    failed = a.wait(submit(a, f"{COUNT}; seq 10000"))
+    assert "has run, but its node has no room for its output" in failed["message"]
     Path("large").write_bytes(bytes(20_000))
-    with pytest.raises(MeshError, match="has not run, because its node has no room for its files"):
-        output(a, submit(a, COUNT, files=["large"]))
+    failed = a.wait(submit(a, COUNT, files=["large"]))
+    assert "has not run, because its node has no room for its files" in failed["message"]
     Path("mend.sh").write_text(f"rm $MESHD_FOLDER/spool; {COUNT}")
     assert output(a, submit(a, "sh mend.sh", files=["mend.sh"])) == b"run\nrun\n"
     mesh.run_for(60)
