@@ -10,13 +10,9 @@ from meshd.base.names import some_names
 from meshd.core.residents import StartResident, StopResident
 from meshd.node.requests.context import RequestContext
 from meshd.scheduler.residents.rollout import Rollout
-from protocols.abilities import Ability
+from protocols.abilities import RESIDENT_FLEETS
 from protocols.errors import InputError, NotFound
-from protocols.features import V10
 from protocols.types import NodeId
-
-RESIDENT_FLEETS = Ability(V10, is_assumed=True)
-"""The node can be taken out of a resident program, and hands one over to another origin."""
 
 
 def as_update_if_known(context: RequestContext, request: StartResident) -> StartResident:
