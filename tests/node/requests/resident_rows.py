@@ -7,7 +7,8 @@ from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.node.requests import residents
 from meshd.routing.directory import Directory
 from meshd.scheduler.residents import origin
-from protocols.jobspec import JobSpec, ResidentSpec, ShardSpec
+from meshd.scheduler.residents.member import ResidentMember
+from protocols.jobspec import JobSpec, PlacementSpec, ResidentSpec, ShardSpec
 from tests.node.requests.job_calls import submit
 from tests.node.requests.job_rows import FULL_DISK
 from tests.node.requests.request_table import done, row
@@ -130,3 +131,36 @@ async def update_of_a_resident_without_nodes(mesh):
 async def removal_of_a_running_resident(mesh):
     done(await start(mesh))
     return await mesh.ask("a", RemoveResident("x"), "/residents/x/remove", {})
+
+
+async def exec_on(mesh, node):
+    placement = PlacementSpec(nodes=(mesh.id_of(node),))
+    return await submit(mesh, beside="x", placement=placement, guardians=1, retries=0)
+
+
+@row("unknown-resident", "only b, which has started x", "ab")
+async def exec_beside_a_resident_from_another_node(mesh):
+    await start_from_b(mesh)
+    return await exec_on(mesh, "a")
+
+
+@row("unknown-resident", "x is not on b", "ab")
+async def exec_on_a_node_without_the_resident(mesh):
+    done(await start(mesh))
+    return await exec_on(mesh, "b")
+
+
+@row("unknown-resident", "x has been removed", "ab")
+async def exec_beside_a_resident_that_is_being_removed(mesh):
+    mesh.patch(ResidentMember, "on_order", lambda *_: [])
+    done(await start(mesh, on="b"))
+    done(await mesh.ask("a", StopResident("x"), "/residents/x/stop", {}))
+    done(await mesh.ask("a", RemoveResident("x"), "/residents/x/remove", {}))
+    return await exec_on(mesh, "b")
+
+
+@row("no-candidates", "which has no exec")
+async def exec_on_a_node_of_the_previous_release(mesh):
+    done(await start(mesh))
+    mesh.patch(Directory, "supports", lambda *_: False)
+    return await exec_on(mesh, "a")
