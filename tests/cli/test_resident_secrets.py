@@ -76,7 +76,7 @@ def test_nothing_that_can_be_read_contains_a_present_or_a_replaced_secret(mesh: 
         "--secret",
         "API_KEY",
         "--healthy-after",
-        "1s",
+        "3s",
         "--",
         "sh",
         "-c",
