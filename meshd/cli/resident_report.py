@@ -75,6 +75,12 @@ _DOWN_AFTER_ROLLBACK = (
 )
 """The explanation of `backoff` on a node that has rejected the latest version."""
 
+_OUTDATED = (
+    "its release is too old for metrics and urgent letters, so a program that uses them fails "
+    "there; upgrade it"
+)
+"""The explanation of a node that runs the previous release."""
+
 _LEFT_OUT = "taken out, with its folder; put it back with: meshd resident update {name} --on NODE"
 """The explanation of a node that a user has taken out of the program."""
 
@@ -219,6 +225,7 @@ def _notes(summary: dict[str, Any]) -> Iterator[str]:
             node.get("left_out") and _LEFT_OUT.format_map(summary),
             explanations.get(node["code"]),
             node["error"] and f"last error: {node['error']}",
+            node.get("outdated") and _OUTDATED,
             *map(describe_problem, node["problems"]),
         )
         for note in dict.fromkeys(filter(None, notes)):

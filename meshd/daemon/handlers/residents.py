@@ -49,6 +49,7 @@ from meshd.daemon.handlers.standing import absence_code, matching_nodes
 from meshd.daemon.health import node_problems
 from meshd.scheduler.residents.changes import program_text
 from meshd.scheduler.residents.secrets import mask, plain_variables, secret_names
+from protocols.abilities import RESIDENT_TELEMETRY
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, ResidentSpec
 from protocols.resident import ResidentState
@@ -290,6 +291,7 @@ class ResidentsApi:
 
     def _node(self, view: ResidentNodeView) -> ResidentNode:
         is_stopped = ResidentState.parse(view.state).is_stopped
+        directory = self._context.node.router.directory
         return ResidentNode(
             node=view.node,
             node_name=self._names.name_of(view.node),
@@ -306,6 +308,7 @@ class ResidentsApi:
             problems=node_problems(self._context, view.node),
             rollback=view.rollback,
             metrics=view.metrics,
+            outdated=not directory.supports(view.node, RESIDENT_TELEMETRY),
         )
 
     def _log(self, view: ResidentNodeView) -> ResidentLog:

@@ -132,6 +132,8 @@ class ResidentNode(msgspec.Struct):
     """The end of the output of the latest version's last run, with its traceback, for as long as
     the node has rolled that version back; otherwise empty.
     """
+    outdated: bool = False
+    """Whether the node's release is too old for metrics, urgent letters and naming a bad letter."""
 
 
 class ResidentSummary(msgspec.Struct):
