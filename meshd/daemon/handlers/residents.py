@@ -95,7 +95,8 @@ class ResidentsApi:
 
     def updated_work(self, name: str, request: UpdateResidentRequest) -> RequestedWork:
         """Describe the work that `update` would start, which holds no slot."""
-        return RequestedWork.from_spec("", self._next_version(name, request), slots=0)
+        spec = self._parse(request.spec) if request.spec else self._next_version(name, request)
+        return RequestedWork.from_spec("", spec, slots=0)
 
     async def start(self, request: StartResidentRequest) -> ResidentSummary:
         """Start a resident program. Each node gets it at its next contact.
