@@ -77,8 +77,8 @@ class PayloadArrived:
 
     This is 0 unless the sender set `PayloadOffered.haul_bytes`.
     """
-    is_urgent: bool = False
-    """Whether the packet was durable control traffic, as that of an urgent letter is."""
+    is_urgent: bool | UnsetType = UNSET
+    """True if the packet was durable control traffic, as that of an urgent letter is."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,8 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
+from msgspec import UNSET
+
 import protocols
 from meshd.base.waits import Pace
 from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, PayloadOffered
@@ -286,7 +288,7 @@ class PayloadBatcher:
         hops = tuple([hop.node for hop in packet.hops])
         arrived = tuple([hop.arrived_at for hop in packet.hops])
         journey = (packet.sent_at, hops, arrived, packet.haul.behind_ns if packet.haul else 0)
-        is_urgent = packet.durable and packet.priority is Priority.CONTROL
+        is_urgent = (packet.durable and packet.priority is Priority.CONTROL) or UNSET
         return [
             PayloadArrived(part.packet, source, part.port, part.payload, *journey, is_urgent)
             for part in parts

@@ -98,7 +98,7 @@ class Letters:
         if is_new or not code:
             return self._with_receipts(effects, now, message.id if arrived.is_urgent else None)
         receipt = self._receipts.send(
-            arrived.source, message.id, code, now, is_urgent=arrived.is_urgent
+            arrived.source, message.id, code, now, is_urgent=bool(arrived.is_urgent)
         )
         return [*effects, receipt]
 
