@@ -368,7 +368,7 @@ class Node:
         )
         history = VersionHistory(self.blobs.pins, self.config.store_bytes)
         self.residents = Residents(context, self.trust, self.config.work, history)
-        self.scheduler.runner.beside.programs = partial(hosted_programs, self.residents.member)
+        self.scheduler.runner.beside.programs = partial(hosted_programs, self.residents.member, me)
         self.publications = Publications(
             context, self.scheduler, self.files, self.listings, self._expects_peers
         )

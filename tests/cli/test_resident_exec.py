@@ -95,3 +95,17 @@ def test_a_command_repairs_a_full_disk(homes, tmp_path) -> None:
     ground.wait(job)
     assert ground.result(job) == [b"200000\n"]
     until(lambda: not folder.exists(), WITHIN_S)
+
+
+@pytest.mark.extended
+def test_an_origin_completes_no_command_whose_output_it_has_only_in_memory(homes) -> None:
+    _, home = homes
+    sat = Mesh(home)
+    sat.start_resident("fire", ["sleep", "600"], on="sat", healthy_after_s=0.1)
+    until(lambda: sat.resident("fire")["status"] == "running", WITHIN_S)
+    room_for_rows_only = 4 << 20
+    (home / "filler").write_bytes(bytes(shutil.disk_usage(home).free - room_for_rows_only))
+    job = sat.exec_resident("fire", ["echo", "done"], on="sat")
+    ended = sat.wait(job)
+    assert ended["status"] == "failed"
+    assert "no room for its output" in ended["message"]

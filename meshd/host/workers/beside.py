@@ -102,13 +102,15 @@ class BesideRun(ShardRun):
         return await self._take_archive(worker.run_folder.out_archive, finished)
 
     async def _keep_output(self, finished: ShardFinished) -> ShardFinished:
-        """Give the output to the blob store, which keeps a small one even without room."""
+        """Give the output to the blob store, which keeps a small one in memory for another sink."""
         staged = self.output
         if finished.code != "ok" or staged is None:
             return finished
         if finished.output_bytes <= PUSHED_BYTES_MAX and self.archive is None:
             data = await trio.to_thread.run_sync(staged.read_bytes)
-            return replace(finished, output=self.blobs.hold_without_room(data), data=data)
+            is_sink = self.shard.beside and self.shard.beside.is_started_here
+            hold = self.blobs.hold if is_sink else self.blobs.hold_without_room
+            return replace(finished, output=hold(data), data=data)
         self.blobs.make_room(finished.output_bytes)
         self.output = self.blobs.fresh_path()
         await trio.to_thread.run_sync(move_by_copy, staged, self.output)

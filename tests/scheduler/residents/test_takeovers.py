@@ -106,6 +106,20 @@ def test_the_old_origin_has_no_say(is_restored: bool) -> None:
     assert not fleet.world.node("a").residents.origin.is_listed("fire")
 
 
+def test_a_takeover_waits_for_a_full_disk_and_keeps_the_folder() -> None:
+    fleet = running()
+    folder = fleet.row("b").program
+    host = fleet.world.host("b")
+    host.blobs.full = True
+    fleet.world.sick_disk(host).add("full")
+    take_over(fleet, "c")
+    assert "running" not in fleet.states("c")
+    host.blobs.full = False
+    fleet.world.sick_disk(host).remove("full")
+    fleet.wait(120)
+    assert (fleet.states("c"), fleet.row("b", "c").program) == ("b running 1", folder)
+
+
 def test_the_old_origin_can_take_back_one_node_and_leave_the_other() -> None:
     fleet = running()
     take_over(fleet, "c", on="bc")
