@@ -35,6 +35,7 @@ def main() -> None:
     _log_from_info()
     sys.excepthook = _print_failure
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    _keep_handler_from_children()
     try:
         program = pkgutil.resolve_name(sys.argv.pop(1))
         match style_of(program):
@@ -72,6 +73,33 @@ def _log_from_info() -> None:
     logging.lastResort.setFormatter(logging.Formatter(logging.BASIC_FORMAT))
 
 
+def _keep_handler_from_children() -> None:
+    """Let SIGTERM end a forked child, instead of running the present handler, which is ours.
+
+    The signal is blocked during the fork, because a parent may send it before its child has run.
+    A handler that the program sets later is inherited as usual.
+    """
+    ours = signal.getsignal(signal.SIGTERM)
+    fork = threading.local()
+
+    def block() -> None:
+        fork.is_ours = signal.getsignal(signal.SIGTERM) is ours
+        if fork.is_ours:
+            fork.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+    def unblock() -> None:
+        if fork.is_ours:
+            signal.pthread_sigmask(signal.SIG_SETMASK, fork.mask)
+
+    def reset() -> None:
+        if fork.is_ours:
+            signal.set_wakeup_fd(-1)  # It would pass the child's signals to the parent's loop.
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
+
+
 def _exit_soon() -> None:
     """End the process after `EXIT_S`, so that a leftover thread cannot hide a failure."""
     timer = threading.Timer(EXIT_S, os._exit, [1])
@@ -82,6 +110,7 @@ def _exit_soon() -> None:
 async def _run_in_asyncio(program: _AsyncProgram) -> None:
     task = asyncio.ensure_future(program(AsyncMesh()))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    _keep_handler_from_children()
     try:
         await task
     except asyncio.CancelledError:
@@ -95,4 +124,5 @@ async def _run_in_trio(program: _AsyncProgram) -> None:
     token = trio.lowlevel.current_trio_token()
     with trio.CancelScope() as scope:
         signal.signal(signal.SIGTERM, lambda *_: token.run_sync_soon(scope.cancel))
+        _keep_handler_from_children()
         await program(AsyncMesh())
