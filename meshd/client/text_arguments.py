@@ -72,6 +72,8 @@ def _checked(name: str, value: object, code: str) -> object:
     """Return an argument with each text in it as a valid string."""
     if name in _PATHS and isinstance(value, _Binary):
         raise InputError(code, f"{name!r} takes a path, not bytes: decode them with os.fsdecode")
+    if name == "metrics" and isinstance(value, Mapping):  # Only their names are text.
+        return {_checked("name", key, code): number for key, number in value.items()}
     if name in _DATA or name in _JOB_KEYS or name in _PATHS:
         return value
     if isinstance(value, str | _Binary):

@@ -70,7 +70,9 @@ def text_parameters() -> Iterator[tuple[str, str, str]]:
 
 
 def shaped(text: str | bytes, kind: str) -> object:
-    if "Mapping[str, str]" in kind:
+    if "Mapping[str, SupportsFloat]" in kind:
+        return {text: 1}
+    if "Mapping[str, str" in kind:
         return {"KEY": text}
     return [text] if "[str]" in kind or kind == "Program" else text
 
