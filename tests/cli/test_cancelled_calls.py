@@ -22,12 +22,14 @@ ARGUMENTS = {
     "job": Job(command=["true"]),
     "body": b"x",
     "content": b"x",
+    "command": ["true"],
+    "number": 1,
     "cid": cid_of(b"x"),
     "letter": Letter(1, "", "", "", "", "", b""),
 }
 """The values of the required arguments that are not strings."""
 
-KEYWORDS = {"start_resident": {"program": ["true"], "on": ["x"]}}
+KEYWORDS = {"start_resident": {"program": ["true"], "on": ["x"]}, "exec_resident": {"on": "x"}}
 """The keyword arguments without which a method sends no request."""
 
 on_both_loops = pytest.mark.parametrize("backend", ["asyncio", "trio"])

@@ -122,6 +122,7 @@ async def test_requests_reach_their_handlers(tmp_path: Path) -> None:
             "stream": "",
             "lifetime_s": 3600.0,
             "wait_s": 0.0,
+            "urgent": False,
             "letter": 2,
         }
 

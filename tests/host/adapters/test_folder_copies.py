@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.cli.revoke_certificates import _MeshView, _warn_of_earlier_releases
+from meshd.cli.revoke_certificates import _warn_of_earlier_releases
 from meshd.core.trust.revoked_certificates import KnownRevocations, RevokedSerial, entries_of
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from protocols.bounds import RECORD_BYTES_MAX, REVOKED_MAX
@@ -66,7 +66,7 @@ def test_the_operator_is_warned_if_an_old_node_gets_an_incomplete_list(
     certify(acme, "a")
     known = KnownRevocations(frozenset(RevokedSerial(each, 77) for each in range(2, count + 2)))
     old = {"node": "b", "name": "bob", "state": "alive", "features": []}
-    _warn_of_earlier_releases(acme.revoke("a", 0, known), _MeshView(known, [], True), [old])
+    _warn_of_earlier_releases(acme.revoke("a", 0, known), [old])
     assert ("is full and omits 1 of" in capsys.readouterr().err) == (count == REVOKED_MAX)
 
 

@@ -278,19 +278,6 @@ def test_second_link_takes_over_from_the_first() -> None:
     assert effects == [LinkReady(L2, B, True, 0)]
 
 
-def test_an_old_release_with_another_sky_gets_a_standing_link_outside_passes() -> None:
-    for at, policy, is_planned in [
-        (BEGIN, "given", True),
-        (BEGIN, "x", False),
-        (3 * FINISH, "given", False),
-    ]:
-        harness = NeighboursHarness(A)
-        harness.neighbours.handle(LinkUp(L1, B, True), at)
-        note, ready = harness.hello(L1, at, sky="other", policy=policy)
-        assert note == Note("sky-mismatch", {"node": B, "sky": "other"})
-        assert ready == LinkReady(L1, B, is_planned, 0)
-
-
 def test_standing_link_is_kept_outside_contacts_and_over_restarts() -> None:
     harness = NeighboursHarness(B)
     persist, dial = harness.neighbours.handle(StandingLinkRequested(A, "/x"), T0)

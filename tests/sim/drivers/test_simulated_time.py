@@ -254,7 +254,7 @@ def test_what_it_does_not_refuse_it_can_do() -> None:
         given = {"source": "a", "destination": "c", "between": ("a", "b"), "nodes": ()}
         fields = {field.name: field for field in msgspec.structs.fields(kind)}
         rest = {"sink": "c", "shards": 1, "by": "1s", "lie": "forged"}
-        rest |= {"warning": "1s", "lasting": "1s", "name": "x", "on": ("a",)}
+        rest |= {"warning": "1s", "lasting": "1s", "name": "x", "on": ("a",), "version": 1}
         return kind(**{name: value for name, value in {**given, **rest}.items() if name in fields})
 
     with_mesh(a_line(), body)
