@@ -19,6 +19,7 @@ from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import USUAL, PlacementRequest
 from meshd.scheduler.placement.transfer_cost import TransferCosts
+from protocols.features import NODE_FEATURES
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MINUTE, SECOND, Cid, JobId, NodeId
@@ -88,7 +89,9 @@ def _decisions(
     router = PlanRouter(nodes[0])
     router.handle(PlanLoaded(plan), AT)
     for node, site in zip(nodes, plan.names, strict=True):
-        router.handle(StatementAccepted(node, Presence(node, site, ()), AT), AT)
+        router.handle(
+            StatementAccepted(node, Presence(node, site, (), features=NODE_FEATURES), AT), AT
+        )
     loads = LoadTable(nodes[0], router, ("onnx",))
     for number, node in enumerate(nodes):
         busy = number % 6 != 0

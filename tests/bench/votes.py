@@ -21,6 +21,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.cid import cid_of
+from protocols.features import NODE_FEATURES
 from protocols.job import Finished, Leased, Offer, Renew, ResultReady, ResultStored
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Presence
@@ -90,7 +91,9 @@ class Ballot:
         )
         loads = LoadTable(LEADER, router)
         for node in nodes:
-            router.handle(StatementAccepted(node, Presence(node, node, ()), 0), 0)
+            router.handle(
+                StatementAccepted(node, Presence(node, node, (), features=NODE_FEATURES), 0), 0
+            )
             loads.set_idle_beacon(node, Beacon(4 * (node != LEADER), 0, 0, 0, 1.0, ("command",)), 0)
         self._coordinator = lone_coordinator(router, loads, Random(seed))
         self._voters = voters

@@ -182,7 +182,7 @@ def test_a_job_with_a_new_field_reaches_only_nodes_with_its_feature(
     later_row = msgspec.defstruct("LaterRow", [("spec", LaterSpec)], bases=(states.JobRow,))
     for module in (states, replicated_rows):
         monkeypatch.setattr(module, "job_rows", msgspec.msgpack.Decoder(later_row))
-    world = with_features("abcde", **dict.fromkeys("ade", ("job.colour",)))
+    world = with_features("abcde", **dict.fromkeys("ade", (*features.NODE_FEATURES, "job.colour")))
     job = world.submit("a", LaterSpec(*plain, colour="red"))
     world.run_for(MINUTE)
     assert world.job(job).row.status is JobStatus.COMPLETED
