@@ -8,8 +8,10 @@ import pytest
 import trio
 
 from meshd.cli.demo import broken_promises, summary
+from meshd.core import FrameReceived, LinkUp, PlanLoaded, Started
 from meshd.demo.constellation import Demo, DemoFacts, run_demo
 from meshd.host.adapters.identity import SignatureCache
+from meshd.node.recording import events_of, read
 from sim.replay import replay_recording
 
 pytestmark = pytest.mark.long
@@ -46,5 +48,8 @@ def test_the_demo_keeps_its_promises_and_replays(tmp_path: Path) -> None:
     assert len(replays) == 72
     assert [replay.difference for replay in replays if not replay.same] == []
     assert {replay.ended for replay in replays} == {"stopped"}
-    assert min(replay.events for replay in replays) > 20
+    for path, replay in zip(sorted(tmp_path.iterdir()), replays, strict=True):
+        kinds = [type(event) for _, event, _ in events_of(read(path.read_bytes()))]
+        assert replay.events == len(kinds)
+        assert {Started, PlanLoaded, LinkUp, FrameReceived} <= set(kinds)
     assert sum(replay.effects for replay in replays) > 5_000  # Low, to allow for a busy computer.
