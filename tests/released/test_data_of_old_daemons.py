@@ -21,7 +21,11 @@ def test_stored_services_keep_their_states_and_ids(tmp_path, version):
         move(mesh, "abc", released=True)
         start(mesh, "plain", 1)
         start(mesh, "bank")
-        assert ask(mesh, "plain") == ask(mesh, "bank", "first") == "1"
+        # Today's client sends a key that 0.7.0 refuses, so these requests are made by hand.
+        old = mesh.client("a").patient(WITHIN_S)
+        for service, keys in (("plain", {}), ("bank", {"id": "first"})):
+            answer = old.post(f"/v1/services/{service}/ask", text="x", wait_s=WITHIN_S, **keys)
+            assert answer["text"].strip() == "1"
         mesh.close()
         mesh.facts.clear()
 
