@@ -5,11 +5,13 @@ from __future__ import annotations
 import inspect
 import sys
 import sysconfig
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, partial
 from types import CodeType, FunctionType, MethodType, ModuleType
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, cast, get_args
+
+from meshd.base.resident_variables import LIBRARY_VARIABLE
 
 Library: TypeAlias = Literal["asyncio", "trio"]
 Style: TypeAlias = Literal["asyncio", "trio", "plain"]
@@ -38,6 +40,25 @@ def style_of(program: object, arguments: Iterable[object] = ()) -> Style:
     if not names & {"asyncio", "trio", "anyio"}:
         names = set(map(_package_of, getattr(program, "__globals__", {}).values()))
     return "asyncio" if "asyncio" in names and "trio" not in names else "trio"
+
+
+def resident_style(program: object, variables: Mapping[str, str]) -> Style:
+    """Return how to run a resident function, whose variables may name its library.
+
+    Raises:
+        ValueError: If the variable names an unknown library, or one for a plain function.
+    """
+    library = variables.get(LIBRARY_VARIABLE)
+    if not library:
+        return style_of(program)
+    if library not in get_args(Library):
+        raise ValueError(f"{LIBRARY_VARIABLE} must be asyncio or trio, not {library!r}")
+    if not is_async(program):
+        raise ValueError(
+            f"`library` is {library}, but the function is not async: "
+            "define it with `async def`, or leave out `library`"
+        )
+    return cast(Library, library)
 
 
 def is_users_code(module: str, file: str) -> bool:

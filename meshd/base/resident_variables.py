@@ -13,3 +13,6 @@ SECRETS_VARIABLE = "MESHD_SECRETS"
 
 MARK_VARIABLE = "MESHD_RESIDENT"
 """Environment variable by which a daemon recognises the orphaned processes of a program."""
+
+LIBRARY_VARIABLE = "MESHD_LIBRARY"
+"""Environment variable that chooses the event loop of an async function: "asyncio" or "trio"."""

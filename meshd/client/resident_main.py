@@ -16,7 +16,7 @@ from types import TracebackType
 
 import trio
 
-from meshd.base.program_styles import style_of
+from meshd.base.program_styles import resident_style
 from meshd.client.aio import AsyncMesh
 from meshd.client.mesh import Mesh
 
@@ -38,7 +38,7 @@ def main() -> None:
     _keep_handler_from_children()
     try:
         program = pkgutil.resolve_name(sys.argv.pop(1))
-        match style_of(program):
+        match resident_style(program, os.environ):
             case "plain":
                 program(Mesh())
             case "asyncio":

@@ -6,6 +6,7 @@ It does in simulated time what `meshd.client.resident_main` does in a process of
 from __future__ import annotations
 
 import asyncio
+import os
 import pkgutil
 import signal
 import sys
@@ -17,7 +18,7 @@ from typing import Any, TextIO
 
 import trio
 
-from meshd.base.program_styles import style_of
+from meshd.base.program_styles import resident_style
 from meshd.client.machine import ClientMachine
 from meshd.client.resident_main import failure_line
 from sim.drivers.programs.guest_loop import GuestLoop
@@ -62,7 +63,8 @@ class ResidentRun(SimulatedRun):
         await trio.lowlevel.checkpoint()  # The next step has the program's own modules.
         try:
             function = pkgutil.resolve_name(self._target)
-            self.program = replace(self.program, function=function, style=style_of(function))
+            style = resident_style(function, os.environ)
+            self.program = replace(self.program, function=function, style=style)
             self.nursery.start_soon(self._handle_stop)
             return await super()._call_in_style()
         finally:
