@@ -126,7 +126,8 @@ class LetterCalls:
 
         Delivery is at least once. A letter is acknowledged and deleted only when the caller
         requests the next one, so a letter returns to the mailbox if its reader crashes or leaves
-        the loop. Concurrent readers of a port each get different letters.
+        the loop. To read a single letter, call `receive_one`. Concurrent readers of a port each get
+        different letters.
 
         Args:
             port: Name of the mailbox queue to read.
@@ -152,6 +153,32 @@ class LetterCalls:
                     last = now()
                 elif wait_s is not None and now() >= last + wait_s:
                     return
+
+    def receive_one(self, port: str = INBOX, wait_s: float | None = None) -> Letter:
+        """Wait for one letter, such as a reply, then acknowledge it and return it.
+
+        Each call returns another letter, oldest first. Delivery is at most once: the letter has
+        been deleted when the call returns, so it is lost if the caller crashes, or if the call is
+        cancelled just as the letter arrives. A program that must lose none loops over `receive`.
+
+        Args:
+            port: Name of the mailbox queue to read.
+            wait_s: Timeout in seconds, of any length; None to wait forever.
+
+        Returns:
+            The oldest `Letter` at the port that no other reader has claimed.
+
+        Raises:
+            InputError: "bad-request" if `port` is empty or longer than 128 characters.
+            MeshError: "time-out" if no letter arrives within `wait_s`, or "watchers-full" if too
+                many clients are already waiting for letters.
+        """
+        with closing(self.receive(port, wait_s)) as letters:
+            for letter in letters:
+                self.take(letter)
+                return letter
+        message = f"no letter arrived at the port {port!r} within {wait_s:g} s"
+        raise MeshError("time-out", f"{message}; check the sender's port, or raise wait_s")
 
     def _claim(self, port: str, wait_s: float) -> Generator[Letter]:
         """Yield at most one letter, which is hidden from other readers until the generator is

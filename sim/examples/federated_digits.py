@@ -75,9 +75,8 @@ def train(rounds: int, *, lasers: bool) -> list[TrainingRound]:
                 station.send(name, weights.tobytes(), lifetime_s=LIFETIME_S, wait=False)
             updates: dict[str, Weights] = {}
             while len(updates) < len(SATELLITES):
-                letter = next(station.receive())
+                letter = station.receive_one()
                 updates[letter.name] = np.frombuffer(letter.body, np.float32)
-                station.take(letter)
             # A fixed order keeps the rounding independent of the order of arrival.
             weights = np.mean([updates[name] for name in SATELLITES], axis=0)
             history.append(TrainingRound(mesh.now_s / 3600, weights))

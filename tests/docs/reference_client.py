@@ -26,7 +26,7 @@ SECTIONS = {
         "../guide/python.md#position-contacts-and-saved-state",
         "position contacts folder",
     ),
-    "Letters": ("../guide/letters.md", "send letter receive read take remove_letter"),
+    "Letters": ("../guide/letters.md", "send letter receive receive_one read take remove_letter"),
     "Jobs": ("../guide/jobs.md", "submit run jobs job wait logs cancel retry remove_job"),
     "Results": ("../guide/python.md#jobs", "result values partial_result save_result outputs"),
     "Published files": ("../guide/files.md", "publish files unpublish save_blob"),

@@ -174,6 +174,16 @@ async def test_letters_carry_their_bytes(a, name, folder):
     assert refusal.value.code == "unknown-node"
 
 
+@covers("receive_one")
+async def test_each_reply_is_read_once(a, name, folder):
+    for question in (b"one", b"two"):
+        await a.send("b", question, port="echo", stream=name)
+        assert (await a.receive_one(name, wait_s=600)).body == question[::-1]
+    with pytest.raises(MeshError, match=f"port '{name}' within 0.05 s") as refusal:
+        await a.receive_one(name, wait_s=0.05)
+    assert refusal.value.code == "time-out"
+
+
 @covers("letter")
 async def test_a_sender_can_ask_what_became_of_a_letter(a, name, folder):
     letter = await a.send("b", b"", port=name, wait=False, warn=pytest.fail)
