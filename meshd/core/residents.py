@@ -6,11 +6,12 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from meshd.core.answers import RequestResult
 from meshd.core.effects import RunShard
 from meshd.core.folder_owner import FolderOwner
 from meshd.core.folder_quota import NEW_ACCOUNT, FolderAccount
 from protocols.jobspec import JobSpec, ResidentSpec
-from protocols.types import Duration, NodeId, PacketId
+from protocols.types import Cid, Duration, NodeId, PacketId
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +114,10 @@ class ResidentLoadChanged:
 
 
 class StartResident(msgspec.Struct, frozen=True, tag="StartResident"):
-    """A request to start a resident program, or to update one that this node has started."""
+    """A request to start a resident program, or to update one that this node has started.
+
+    The result is `ResidentAdmitted`.
+    """
 
     name: str
     spec: bytes
@@ -129,6 +133,8 @@ class StartResident(msgspec.Struct, frozen=True, tag="StartResident"):
     """Whether the nodes are to hand over the program that another node has started there."""
     named: tuple[NodeId, ...] = ()
     """The nodes that were given without a pattern, which return if they were taken out."""
+    is_dry_run: bool = False
+    """Whether the request is only checked and answered, so that nothing is ordered or stored."""
 
 
 class StopResident(msgspec.Struct, frozen=True, tag="StopResident"):
@@ -198,3 +204,14 @@ class ResidentView:
     nodes: tuple[ResidentNodeView, ...]
     is_removed: bool = False
     """Whether the program is listed only until its nodes have confirmed its removal."""
+
+
+class ResidentAdmitted(RequestResult, frozen=True, tag="ResidentAdmitted"):
+    """The result of `StartResident`."""
+
+    changes: tuple[str, ...]
+    """The differences from the latest version, in words and without the value of any secret."""
+    transfers: tuple[tuple[Cid, ...], ...]
+    """Each distinct set of blobs that one of the nodes may have to fetch."""
+    preview: ResidentView | None = None
+    """The program as it would be after the request, if that is a dry run."""

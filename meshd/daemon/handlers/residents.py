@@ -13,6 +13,7 @@ from meshd.base.names import some_names
 from meshd.core.answers import RequestResult
 from meshd.core.residents import (
     RemoveResident,
+    ResidentAdmitted,
     ResidentHeartbeat,
     ResidentNodeView,
     ResidentView,
@@ -39,6 +40,7 @@ from meshd.daemon.api.schema.residents import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import parse_spec, reclaim_blobs
 from meshd.daemon.handlers.resident_versions import (
+    announced_blobs,
     derived_version,
     history_of,
     masked_values,
@@ -112,7 +114,7 @@ class ResidentsApi:
         body = StartResident(
             request.name, data, nodes, tuple(request.nodes), takes_over=request.take_over
         )
-        return await self._order(body, spec)
+        return await self._order(body, spec, request)
 
     async def update(self, name: str, request: UpdateResidentRequest) -> ResidentSummary:
         """Send a new version to the canaries, and to the other nodes once those have proven it.
@@ -137,7 +139,7 @@ class ResidentsApi:
             canaries=self._resolve(request.canaries),
             named=self._resolve(text for text in request.nodes if "*" not in text),
         )
-        summary = await self._order(body, spec)
+        summary = await self._order(body, spec, request)
         if request.spec and view.spec and (dropped := list(_dropped_settings(view.spec, spec))):
             summary.warnings.append(
                 f"the new version drops {some_names(dropped)}; an update takes all settings "
@@ -189,11 +191,30 @@ class ResidentsApi:
         message = "only the running program itself can set its metrics, and the caller is not it"
         raise InputError("bad-request", message)
 
-    async def _order(self, body: StartResident, spec: JobSpec) -> ResidentSummary:
+    async def _order(
+        self,
+        body: StartResident,
+        spec: JobSpec,
+        request: StartResidentRequest | UpdateResidentRequest,
+    ) -> ResidentSummary:
+        """Have the node order a version, or only check it if the request is a dry run."""
         context = self._context
-        reclaim_blobs(context, spec.cids)
-        result = await context.ask(body, RequestResult, context.facts_for(spec.cids))
-        return replace(self.get(body.name), warnings=[*result.warnings, *self._clock_warnings()])
+        if not request.dry_run:
+            reclaim_blobs(context, spec.cids)
+        announced = announced_blobs(context, spec, request)
+        uploaded = [cid for cid in spec.cids if cid not in announced]
+        facts = context.facts_for(uploaded, sum(announced.values()))
+        sizes = {cid: context.blobs.size(cid) or 0 for cid in uploaded} | announced
+        body = replace(body, is_dry_run=request.dry_run)
+        result = await context.ask(body, ResidentAdmitted, facts)
+        transfers = (sum(sizes[cid] for cid in cids) for cids in result.transfers)
+        return replace(
+            self._summary(result.preview or self._find(body.name)),
+            warnings=[*result.warnings, *self._clock_warnings()],
+            changes=list(result.changes),
+            transfer_bytes=max(transfers, default=0),
+            dry_run=request.dry_run,
+        )
 
     def _clock_warnings(self) -> Iterator[str]:
         config = self._context.config

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from meshd.base.names import some_names
 from meshd.core import ResidentCommanded
 from meshd.core.answers import RequestResult
-from meshd.core.residents import RemoveResident, StartResident, StopResident
+from meshd.core.residents import RemoveResident, ResidentAdmitted, StartResident, StopResident
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import admit, decode_spec, lacking_setting
 from meshd.node.requests.procedure import Procedure
@@ -24,11 +24,12 @@ from meshd.node.requests.resident_nodes import (
 from meshd.node.requests.services import name_fault
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.job_keys import check_keys
+from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.residents.member import RESIDENTS_MAX
 from meshd.scheduler.residents.origin import NODES_MAX, PROGRAMS_MAX
 from meshd.scheduler.residents.peers import operator_refusal
 from meshd.scheduler.residents.rollout import Rollout
-from meshd.scheduler.residents.secrets import secret_names
+from meshd.scheduler.residents.secrets import mask, remember, secret_names
 from protocols.abilities import SECRET_MASKING
 from protocols.bounds import LETTER_BYTES_MAX, NANOSECONDS_MAX
 from protocols.errors import InputError, MeshError, NotFound
@@ -52,7 +53,7 @@ _UNFIT = 3
 """The rank of a node that refuses the program or has stopped it, and so would prove nothing."""
 
 
-def start(context: RequestContext, request: StartResident) -> Procedure[RequestResult]:
+def start(context: RequestContext, request: StartResident) -> Procedure[ResidentAdmitted]:
     """Start or update a resident program. Each node gets it at its next contact."""
     context.facts.check_store()
     given = decode_spec(request.spec)
@@ -84,8 +85,14 @@ def start(context: RequestContext, request: StartResident) -> Procedure[RequestR
         request = replace(request, canaries=canaries)
         warnings += _update_warnings(context, rollout, canaries)
     warnings += _secret_warnings(context, spec, able)
+    origin = context.node.residents.origin
+    result = ResidentAdmitted(
+        _changes(context, request, spec), origin.transfers(request, spec), warnings=tuple(warnings)
+    )
+    if request.is_dry_run:
+        return replace(result, preview=origin.preview(request, spec, context.clock.now()))
     yield ResidentCommanded(request)
-    return RequestResult(warnings=tuple(warnings))
+    return result
 
 
 def stop(context: RequestContext, request: StopResident) -> Procedure[RequestResult]:
@@ -153,6 +160,20 @@ def _updated_rollout(context: RequestContext, request: StartResident) -> Rollout
         message = f"this daemon has started {PROGRAMS_MAX} resident programs already"
         raise MeshError("resident-full", f"{message}; remove one with: meshd resident rm NAME")
     return rollout
+
+
+def _changes(context: RequestContext, request: StartResident, spec: JobSpec) -> tuple[str, ...]:
+    """Describe what an admitted request changes, without any copy of a secret's value."""
+    origin = context.node.residents.origin
+    rollout = origin.get(request.name)
+    before = (rollout.row.order.spec or rollout.row.stopped_spec) if rollout else None
+    changes = describe_changes(before, spec)
+    if added := set(request.nodes).difference(rollout.members if rollout else ()):
+        changes.append(f"nodes added: {some_names(sorted(map(context.names.name_of, added)))}")
+    if rollout and rollout.goal == "stop":
+        changes.append("started again")
+    values = remember(origin.history.masked.get(request.name, ()), before, spec)
+    return tuple(mask(change, values) for change in changes)
 
 
 def _is_named(context: RequestContext, request: StartResident, node: NodeId) -> bool:

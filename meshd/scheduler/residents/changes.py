@@ -9,15 +9,18 @@ from meshd.scheduler.residents.secrets import plain_variables, secrets_of
 from protocols.jobspec import JobSpec, ResidentSpec
 
 
-def describe_changes(old: JobSpec, new: JobSpec) -> list[str]:
-    """Return a phrase for each difference between two versions. A secret is only named."""
+def describe_changes(old: JobSpec | None, new: JobSpec) -> list[str]:
+    """Return a phrase for each difference between two versions. A secret is only named.
+
+    Without an old version, the phrases describe all of the new one.
+    """
     secrets = secrets_of(old).keys() | secrets_of(new).keys()
     before = {name: value for name, value in plain_variables(old).items() if name not in secrets}
     after = {name: value for name, value in plain_variables(new).items() if name not in secrets}
     changes = [
-        *_value_changes(_settings(old), _settings(new)),
-        *_name_changes("file ", _files(old), _files(new)),
-        *_name_changes("", _packages(old), _packages(new)),
+        *_value_changes(_settings(old) if old else {}, _settings(new)),
+        *_name_changes("file ", _files(old) if old else {}, _files(new)),
+        *_name_changes("", _packages(old) if old else {}, _packages(new)),
         *_value_changes(before, after),
         *_name_changes("secret ", secrets_of(old), secrets_of(new)),
     ]

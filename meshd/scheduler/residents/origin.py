@@ -29,15 +29,18 @@ from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.residents.history import VersionHistory
 from meshd.scheduler.residents.peers import node_view, operator_refusal
 from meshd.scheduler.residents.rollback_reason import reason_in
 from meshd.scheduler.residents.rollout import NODE_ROW, PROGRAM_ROW, NodeRow, ProgramRow, Rollout
-from meshd.scheduler.residents.secrets import masked_report
+from meshd.scheduler.residents.secrets import masked_report, remember
+from meshd.scheduler.residents.transfers import lacking_blobs, possible_versions
 from meshd.scheduler.standing.collection import ASKED_MAX
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
 from protocols.bounds import COUNT_MAX, NANOSECONDS_MAX
+from protocols.jobspec import JobSpec
 from protocols.resident import (
     ResidentMessage,
     ResidentOrder,
@@ -45,7 +48,7 @@ from protocols.resident import (
     ResidentReportSeen,
     ResidentState,
 )
-from protocols.types import HOUR, MINUTE, Instant, NodeId
+from protocols.types import HOUR, MINUTE, Cid, Instant, NodeId
 
 PROGRAMS_MAX = 64
 """Maximum number of resident programs, running or stopped, of which one node is the origin."""
@@ -107,7 +110,29 @@ class ResidentOrigin:
         return bool(self.get(name) or (rollout and rollout.nodes and not rollout.row.is_hidden))
 
     def view(self, name: str, now: Instant) -> ResidentView:
-        rollout = self.rollouts[name]
+        return self._view(self.rollouts[name], now)
+
+    def preview(self, request: StartResident, spec: JobSpec, now: Instant) -> ResidentView:
+        """Return the view that a program would have after a request, and change nothing."""
+        known = self.rollouts.get(request.name)
+        rollout = known.copy() if known else _new_rollout(request.name)
+        rollout.start(request, spec, now)
+        _mask_reports(rollout, remember((), spec))
+        return self._view(rollout, now)
+
+    def transfers(self, request: StartResident, spec: JobSpec) -> tuple[tuple[Cid, ...], ...]:
+        """Return each distinct set of blobs that a node may have to fetch because of a request."""
+        rollout = self.get(request.name)
+        history = self.history.versions.get(request.name, [])
+        sets: dict[tuple[Cid, ...], None] = {}
+        for node in dict.fromkeys((*(rollout.members if rollout else ()), *request.nodes)):
+            if node != self._context.me:
+                versions = possible_versions(rollout, history, node) if rollout else []
+                features = advertised_by(self._context.router, node)
+                sets[tuple(sorted(lacking_blobs(spec, versions, features)))] = None
+        return tuple(sets)
+
+    def _view(self, rollout: Rollout, now: Instant) -> ResidentView:
         row = rollout.row
         steady = self._context.steady.read(now)
         nodes = []
@@ -121,7 +146,7 @@ class ResidentOrigin:
             )
             nodes.append(dataclasses.replace(view, state=state, is_canary=node in row.canaries))
         return ResidentView(
-            name=name,
+            name=rollout.name,
             origin=self._context.me,
             version=row.order.version,
             spec=row.order.spec or row.stopped_spec,
@@ -142,8 +167,8 @@ class ResidentOrigin:
             self._issue(rollout, now)
         self.history.restore(started.rows, self.rollouts)
         self.history.make_room()
-        for rollout in self.rollouts.values():
-            self._mask_reports(rollout)
+        for name, rollout in self.rollouts.items():
+            _mask_reports(rollout, self.history.masked.get(name, ()))
 
     def on_command(
         self, request: StartResident | StopResident | RemoveResident, now: Instant
@@ -154,7 +179,7 @@ class ResidentOrigin:
                 before = rollout.row.order.spec or rollout.row.stopped_spec
                 rollout.start(request, job_specs.decode(request.spec), now)
                 self.history.record(rollout.row, before if request.updates else None, now)
-                self._mask_reports(rollout)
+                _mask_reports(rollout, self.history.masked.get(rollout.name, ()))
             case StopResident() if request.nodes:
                 rollout.leave_out(request.nodes, now)
             case StopResident() if rollout.goal != "remove":
@@ -167,14 +192,8 @@ class ResidentOrigin:
         rows = [member.persist() for member in rollout.nodes.values()]
         return [rollout.persist(), *rows, *self._evict_tombstone(), *self.history.flush()]
 
-    def _mask_reports(self, rollout: Rollout) -> None:
-        """Mask the reports from before a value was secret, or that release 0.9.0 has stored."""
-        if values := self.history.masked.get(rollout.name):
-            for member in rollout.nodes.values():
-                member.report = member.report and masked_report(member.report, values)
-
     def _ensure(self, name: str) -> Rollout:
-        return self.rollouts.setdefault(name, Rollout(ProgramRow(ResidentOrder(name))))
+        return self.rollouts.setdefault(name, _new_rollout(name))
 
     def _issue(self, rollout: Rollout, now: Instant) -> None:
         """Hold the blobs of a program's present orders, and send these to all of its nodes."""
@@ -317,3 +336,13 @@ class ResidentOrigin:
             BlobWanted(cid, holders[0], wait_ns, others=fallbacks, owner=OwnerKind.RESIDENT)
             for cid in (missing if holders else ())
         ]
+
+
+def _new_rollout(name: str) -> Rollout:
+    return Rollout(ProgramRow(ResidentOrder(name)))
+
+
+def _mask_reports(rollout: Rollout, values: tuple[str, ...]) -> None:
+    """Mask the reports from before a value was secret, or that release 0.9.0 has stored."""
+    for member in rollout.nodes.values() if values else ():
+        member.report = member.report and masked_report(member.report, values)

@@ -114,6 +114,11 @@ class Rollout:
     def persist(self) -> Persist:
         return Persist(PROGRAM_ROW.prefix + self.name, msgpack.encode(self.row))
 
+    def copy(self) -> Rollout:
+        """Return a copy that can take a command without changing this program."""
+        nodes = {node: replace(member) for node, member in self.nodes.items()}
+        return Rollout(replace(self.row), nodes, self.is_commanded)
+
     def is_excluded(self, node: NodeId) -> bool:
         """Return whether a node was taken out or taken over, so that only its name adds it."""
         return node in self.row.left_out or (node in self.nodes and self.nodes[node].is_taken_over)

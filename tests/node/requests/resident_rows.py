@@ -16,11 +16,13 @@ from tests.node.requests.request_table import done, row
 SPEC = JobSpec("x", "command", (ShardSpec(command=("sleep", "50")),), resident=ResidentSpec())
 
 
-async def start(mesh, name="x", *, at="a", on="a", updates=False, spec=SPEC):
-    body = StartResident(name, msgpack.encode(spec), (mesh.id_of(on),), (on,), updates)
+async def start(mesh, name="x", *, at="a", on="a", updates=False, spec=SPEC, dry_run=False):
+    nodes = (mesh.id_of(on),)
+    body = StartResident(name, msgpack.encode(spec), nodes, (on,), updates, is_dry_run=dry_run)
+    keys = {"spec": spec, "nodes": [on], "dry_run": dry_run}
     if updates:
-        return await mesh.ask(at, body, f"/residents/{name}/update", {"spec": spec, "nodes": [on]})
-    return await mesh.ask(at, body, "/residents", {"name": name, "spec": spec, "nodes": [on]})
+        return await mesh.ask(at, body, f"/residents/{name}/update", keys)
+    return await mesh.ask(at, body, "/residents", {"name": name, **keys})
 
 
 async def start_from_b(mesh):
@@ -64,6 +66,18 @@ async def resident_on_a_node_without_commands(mesh):
 @row("resident-exists", "meshd resident update x")
 async def resident_that_exists(mesh):
     done(await start(mesh))
+    return await start(mesh)
+
+
+@row("resident-exists", "meshd resident update x")
+async def dry_run_of_a_resident_that_exists(mesh):
+    done(await start(mesh))
+    return await start(mesh, dry_run=True)
+
+
+@row("ok", "")
+async def resident_after_its_dry_run(mesh):
+    done(await start(mesh, dry_run=True))
     return await start(mesh)
 
 

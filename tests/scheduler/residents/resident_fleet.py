@@ -40,7 +40,7 @@ class Fleet:
         self.world.run_for(round(seconds * SECOND))
 
     def ask(self, request: Any, at: str = "a") -> tuple[str, ...]:
-        """Make a request and return its warnings, or raise its refusal."""
+        """Make a request, keep its `result` and return its warnings, or raise its refusal."""
         node = self.world.node(at)
         effects = []
 
@@ -55,6 +55,7 @@ class Fleet:
         (answer,) = (each for each in effects if isinstance(each, RequestAnswered))
         if isinstance(answer.outcome, RequestRefusal):
             raise answer.outcome.as_error()
+        self.result = answer.outcome
         return answer.outcome.warnings
 
     def start(

@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from meshd.daemon.api.schema.base import JsonObject, NonEmpty, Request
 from meshd.daemon.api.schema.health import NodeProblem
+from protocols.bounds import Count
 
 ResidentStatus: TypeAlias = Literal[
     "starting",
@@ -41,6 +42,10 @@ class StartResidentRequest(Request, frozen=True):
     """Whether the nodes hand over the program that another node has started under this name, with
     its folders, its user and its proven version.
     """
+    dry_run: bool = False
+    """Whether to make all checks and return the answer, but to order and store nothing."""
+    blob_sizes: dict[str, Count] = msgspec.field(default_factory=dict)
+    """For a dry run, the size in bytes of each blob that has not been uploaded, by content id."""
 
 
 class UpdateResidentRequest(Request, frozen=True):
@@ -62,6 +67,10 @@ class UpdateResidentRequest(Request, frozen=True):
     """Secret variables by name. Null keeps the value that the latest version has."""
     version: int | None = None
     """The version in the history to return to, if there is no `spec`."""
+    dry_run: bool = False
+    """Whether to make all checks and return the answer, but to order and store nothing."""
+    blob_sizes: dict[str, Count] = msgspec.field(default_factory=dict)
+    """For a dry run, the size in bytes of each blob that has not been uploaded, by content id."""
 
 
 class EndResidentRequest(Request, frozen=True):
@@ -178,6 +187,14 @@ class ResidentSummary(msgspec.Struct):
     """The paths of its files. Files that travel together appear as one archive."""
     warnings: list[str] = []
     """Warnings for the user. Only the answer to a change has any."""
+    changes: list[str] = []
+    """What a start or an update changes, in words. It is empty in any other answer."""
+    transfer_bytes: int | None = None
+    """The most bytes of files, wheels and image layers that a start or an update sends to one node,
+    judging by each node's last report. It is null in any other answer.
+    """
+    dry_run: bool = False
+    """Whether this record only shows how the program would be, and nothing has been ordered."""
 
 
 class ResidentVersion(msgspec.Struct):
