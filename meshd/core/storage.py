@@ -9,6 +9,15 @@ from protocols.types import Cid, Duration, Instant
 DAMAGED = "blob-damaged"
 """The error code of anything that failed because stored content did not match its hash."""
 
+STORE_FAILED = "store-failed"
+"""The code of a write that has failed for a reason other than room, which may or may not pass."""
+
+NO_SPACE = ("store-full", "disk-full")
+"""The codes of a write for which the blob store or its disk has no room at present."""
+
+NO_ROOM_FOR_BLOB = (*NO_SPACE, "blob-too-large")
+"""The codes with which a store refuses a blob for its size, at present or for good."""
+
 
 @dataclass(frozen=True, slots=True)
 class BlobDamaged:

@@ -6,10 +6,10 @@ There is no auction, because a drained or full node neither advertises slots nor
 from __future__ import annotations
 
 from meshd.core import Effect
+from meshd.core.storage import STORE_FAILED
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
-from meshd.scheduler.jobs.coordinator.setbacks import STORE_FAILED
 from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF
 from meshd.scheduler.jobs.job_ids import is_child, is_task
 from meshd.scheduler.placement.broker import ResourceBroker

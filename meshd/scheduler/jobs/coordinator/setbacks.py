@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import Effect, ReportJob
-from meshd.core.storage import DAMAGED
+from meshd.core.storage import DAMAGED, NO_ROOM_FOR_BLOB, NO_SPACE, STORE_FAILED
 from meshd.network.blobs.repairs import Repairs
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator import offers
@@ -25,10 +25,7 @@ from protocols.fixed_texts import faulty_blob
 from protocols.job import SUPERSEDED, OutputsPublished
 from protocols.types import Cid, Duration, Instant, NodeId
 
-STORE_FAILED = "store-failed"
-"""The code of a write that has failed for a reason other than room, which may or may not pass."""
-
-FULL = ("store-full", "disk-full", "sink-full", STORE_FAILED)
+FULL = (*NO_SPACE, "sink-full", STORE_FAILED)
 """The error codes for which a shard, or the delivery of its result, waits."""
 
 FETCH_TIMEOUT = "fetch-timeout"
@@ -37,7 +34,7 @@ FETCH_TIMEOUT = "fetch-timeout"
 BUSY = ("fetches-full", "executor-full")
 """The error codes of a node that has too many fetches or runs at present."""
 
-NOT_STORED = (*FULL, "blob-too-large")
+NOT_STORED = (*NO_ROOM_FOR_BLOB, "sink-full", STORE_FAILED)
 """The error codes which mean that a node could not store one of a shard's blobs."""
 
 

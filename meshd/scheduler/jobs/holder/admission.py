@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from meshd.core.storage import STORE_FAILED
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
@@ -99,7 +100,7 @@ class ShardAdmission:
 
     def on_store_changed(self, code: str) -> None:
         """Decline work while the disk is sick, with a code that every release takes as passing."""
-        self.disk_refusal = code if code in ("", "disk-full") else "store-failed"
+        self.disk_refusal = code if code in ("", "disk-full") else STORE_FAILED
 
     def decide(
         self, scheduler: NodeId, kind: str, declared: Size, task: SlotTask

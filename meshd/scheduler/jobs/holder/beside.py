@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from meshd.core import RunShard, ShardFinished
 from meshd.core.effects import ProgramAccess
+from meshd.core.storage import NO_ROOM_FOR_BLOB
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.holder.admission import HELD_MAX, ShardAdmission, WorkPolicy
@@ -26,9 +27,6 @@ COMMANDS_MAX = 4
 
 REVIEW_NS = 2 * SECOND
 """Interval at which a node checks that the programs of running commands keep their origins."""
-
-_NO_ROOM = ("store-full", "disk-full", "blob-too-large")
-"""The codes with which a node's store refuses a blob."""
 
 
 class HostedProgram(NamedTuple):
@@ -151,7 +149,7 @@ class BesideCommands:
 
 def with_advice(shard: HeldShard, event: ShardFinished) -> ShardFinished:
     """Return a command's end with a message that says whether it has run, if room was lacking."""
-    if event.code not in _NO_ROOM:
+    if event.code not in NO_ROOM_FOR_BLOB:
         return event
     limit = f"up to {PUSHED_BYTES_MAX >> 10} KiB need no disk"
     if shard.state is RunState.FETCHING:

@@ -29,7 +29,7 @@ from meshd.core import (
     ShardLogged,
     StopShard,
 )
-from meshd.core.storage import DAMAGED
+from meshd.core.storage import DAMAGED, STORE_FAILED
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.holder.admission import HELD_MAX as HELD_MAX
@@ -577,7 +577,7 @@ class ShardRunner:
     def on_stalled(self, run: str, now: Instant) -> list[Effect]:
         """Hand back a running shard that can go no further, because it waits for a hanging disk."""
         shard = self._runs.get(run)
-        return [] if shard is None else self._hand_back(shard.lease, "store-failed", now)
+        return [] if shard is None else self._hand_back(shard.lease, STORE_FAILED, now)
 
     def _make_way(self, now: Instant) -> list[Effect]:
         """Hand back the shards that cannot finish before this node's next planned outage.

@@ -38,6 +38,7 @@ from meshd.core import (
 )
 from meshd.core.commits import WRITE_BARRIER
 from meshd.core.deadlines import DeadlineReporter
+from meshd.core.storage import STORE_FAILED
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.files.listings import FileListings
@@ -45,7 +46,6 @@ from meshd.network.files.published import PublishedFiles
 from meshd.routing.availability import PATIENCE, AwaitedRole, Reachability
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.setbacks import STORE_FAILED
 from meshd.scheduler.jobs.holder.held_shard import Lease
 from meshd.scheduler.jobs.outputs.census import OutputCensus
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
+from meshd.core.storage import NO_SPACE, STORE_FAILED
 from meshd.network.files.published import PublishedFiles
 from meshd.scheduler.jobs.coordinator.setbacks import FETCH_TIMEOUT
 from meshd.scheduler.jobs.outputs.unsettled import RunFiles
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
 
-_TEMPORARY = ("store-full", "disk-full", "store-failed", "fetches-full", "draining", FETCH_TIMEOUT)
+_TEMPORARY = (*NO_SPACE, STORE_FAILED, "fetches-full", "draining", FETCH_TIMEOUT)
 """The codes with which a node of any release reports that it cannot fetch a copy at present."""
 
 _ABOUT_RUN = ("name-taken", "blob-missing", "hash-mismatch", "size-changed", "piece-length")
