@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote_to_bytes
 import msgspec
 
 from meshd.host.adapters.home_folder import RESIDENT_DATA
-from meshd.host.adapters.owner_files import folder_owners, owner_path
+from meshd.host.adapters.owner_files import OwnerRecord, folder_owners, owner_path
 from meshd.host.backup.copying import FileCopier
 from meshd.host.backup.live_files import copy_live_file, is_database
 from meshd.host.backup.manifest import BackupFile, BackupManifest, FolderSummary, damaged_backup
@@ -68,7 +68,9 @@ class FolderCopies:
                 os.close(descriptor)
             self._write(f"{top}{INDEX}", self._index)
             if owner:
-                self._write(str(owner_path(top)), owner)
+                self._write(str(owner_path(top)), OwnerRecord.from_owner(owner))
+            elif os.path.lexists(owner_path(folder)):
+                self.skipped.append(_shown(owner_path(top)))
 
     def _write(self, name: str, value: object) -> None:
         self.files[name] = self._copier.copy(io.BytesIO(msgspec.json.encode(value)), name)
