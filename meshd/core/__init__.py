@@ -108,6 +108,7 @@ from meshd.core.requests import RequestAbandoned, RequestAnswered, RequestMade
 from meshd.core.residents import (
     DeleteResidentFolder,
     EndResident,
+    KeepEnvironments,
     ResidentCommanded,
     ResidentEnded,
     ResidentHeartbeat,
@@ -255,6 +256,7 @@ Effect: TypeAlias = (
     | StopShard
     | DeleteResidentFolder
     | EndResident
+    | KeepEnvironments
     | RunResident
     | ReadTails
     | OpenBlob

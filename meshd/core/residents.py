@@ -59,6 +59,17 @@ class DeleteResidentFolder:
 
 
 @dataclass(frozen=True, slots=True)
+class KeepEnvironments:
+    """A request to delete the Python environments that resident programs no longer need.
+
+    It follows the commit that adds or drops a version, and precedes the start of a new one.
+    """
+
+    wheels: tuple[tuple[Cid, ...], ...]
+    """The wheels of each environment that a version on this node still needs."""
+
+
+@dataclass(frozen=True, slots=True)
 class ResidentStarted:
     """A report that a program's files are prepared, and that its process runs."""
 

@@ -13,6 +13,7 @@ from meshd.core import (
     EndResident,
     Event,
     FindPath,
+    KeepEnvironments,
     OpenLink,
     PayloadOffered,
     ReadRows,
@@ -98,7 +99,7 @@ class EffectPerformer:
                 ports.links.close(link, code)
             case RunShard() | StopShard() | ReadTails():
                 self._order_workers(effect)
-            case RunResident() | EndResident() | DeleteResidentFolder():
+            case RunResident() | EndResident() | DeleteResidentFolder() | KeepEnvironments():
                 ports.on_resident(effect)
             case ReportJob():
                 ports.on_work(effect)

@@ -11,6 +11,7 @@ from meshd.core import (
     ElementsReceived,
     EndResident,
     FindPath,
+    KeepEnvironments,
     PathFound,
     ReportJob,
     RunResident,
@@ -25,8 +26,8 @@ from protocols.types import Duration
 WorkStep: TypeAlias = ReportJob | RunShard | StopShard | ShardFinished
 """An effect or event that marks the progress of a job or of a shard running on this node."""
 
-ResidentOrder: TypeAlias = RunResident | EndResident | DeleteResidentFolder
-"""An effect that concerns the process or the folder of a resident program."""
+ResidentOrder: TypeAlias = RunResident | EndResident | DeleteResidentFolder | KeepEnvironments
+"""An effect that concerns the process, the folder or the environments of a resident program."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ import trio
 from meshd.core import (
     DeleteResidentFolder,
     EndResident,
+    KeepEnvironments,
     ResidentEnded,
     ResidentLoadChanged,
     RunResident,
@@ -81,6 +82,10 @@ class ResidentRunner:
             case DeleteResidentFolder(program=program) if program not in self._deletions:
                 self._deletions[program] = trio.Event()
                 self._nursery.start_soon(self._delete, program)
+            case KeepEnvironments(wheels=wheels):
+                environments = self._host.pythons.environments
+                environments.keep_for_residents(wheels)
+                self._nursery.start_soon(environments.delete_dropped)
 
     @asynccontextmanager
     async def lend(self, program: ProgramAccess) -> AsyncIterator[LentFiles]:

@@ -4,6 +4,9 @@ Building runs none of the wheels' code: uv installs them, offline, and Python co
 bytecode. The cache is in the daemon's home, which the sandbox hides. A command sees only its own
 environment, and read-only, so no job can change what a later one imports.
 
+An environment that a resident program has used is marked, and is deleted once no version on the
+node needs it. The mark is an empty file, so it outlasts a restart and cannot be half written.
+
 Unpacked container images share this cache and its limit (see `node_images.py`).
 """
 
@@ -17,7 +20,15 @@ import tempfile
 import time
 import zipfile
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -67,6 +78,9 @@ _BLOCK_BYTES = 4_096
 _SIZE_FILE = "size"
 """Name of the file in an environment that holds its size. Its time is that of the last use."""
 
+_MARK_PREFIX = ".meshd-resident-"
+"""Start of the name of the file that marks a resident program's environment. A hash follows."""
+
 _RESERVED = re.compile(
     r"[^/]+\.data/((scripts|data/bin)/python[0-9.]*"
     rf"|data/({_SIZE_FILE}|{CHECKSUMS_FILE}|pyvenv\.cfg))(/.*)?",
@@ -97,6 +111,8 @@ class EnvironmentCache:
         self._replaced: deque[str] = deque(maxlen=_REPLACED_ENTRIES)
         self._scrub_at: dict[str, float] = {}
         """The monotonic time from which a use of each entry must verify its files again."""
+        self._needed_marks: set[str] = set()
+        """The marks of the environments that resident programs need."""
 
     def using(
         self, python: Interpreter, wheels: Mapping[Cid, Path], verify: Verify | None = None
@@ -104,11 +120,45 @@ class EnvironmentCache:
         """Hold the virtual environment that has these wheels, as `holding` does."""
         identity = ["uv", python.version, python.base_program, *sorted(wheels)]
         build = partial(_build_environment, python, list(wheels.values()))
-        return self.holding("Python environment", identity, build, verify)
+        return self.holding("Python environment", identity, build, verify, _mark_of(wheels))
+
+    def keep_for_residents(self, environments: Iterable[Iterable[Cid]]) -> None:
+        """Set the environments that resident programs need, each given by its wheels.
+
+        These are evicted last, and `delete_dropped` spares them.
+        """
+        self._needed_marks = set(map(_mark_of, environments))
+
+    async def delete_dropped(self) -> None:
+        """Delete the environments that resident programs have used, and no longer need.
+
+        One that a job is using only loses its mark, and so stays cached like any other of a job.
+        """
+        for mark in self._find_marks():
+            entry = mark.parent
+            async with self._locks.setdefault(entry.name, trio.Lock()):
+                if mark.name in self._needed_marks or not os.access(mark, os.F_OK):
+                    continue
+                if entry.name in self._users:
+                    with suppress(OSError):
+                        mark.unlink()
+                else:
+                    await _delete(entry)
+
+    def _find_marks(self) -> list[Path]:
+        try:
+            return list(self.folder.glob(f"*/{_MARK_PREFIX}*"))
+        except OSError:  # The next change of a version, or the next start, tries again.
+            return []
 
     @asynccontextmanager
     async def holding(
-        self, noun: str, identity: Sequence[str], build: Build, verify: Verify | None = None
+        self,
+        noun: str,
+        identity: Sequence[str],
+        build: Build,
+        verify: Verify | None = None,
+        mark: str = "",
     ) -> AsyncIterator[Path]:
         """Yield the folder of an entry, which is built if necessary and not evicted while in use.
 
@@ -119,6 +169,7 @@ class EnvironmentCache:
             identity: Everything on which the entry's contents depend.
             build: Creates the entry if the cache lacks it.
             verify: Runs before `build`.
+            mark: The name of the file that marks the entry if a resident program needs it.
 
         Raises:
             MeshError: "environment-failed" if the build fails or the cache has no room for the
@@ -133,6 +184,9 @@ class EnvironmentCache:
                     if verify is not None:
                         await verify()
                     await self._build(noun, key, build)
+                with suppress(OSError):  # Without its mark, the entry is left to eviction.
+                    if mark in self._needed_marks:
+                        (self.folder / key / mark).touch()
                 with suppress(OSError):  # The file system's own clock is too coarse to order uses.
                     os.utime(self.folder / key / _SIZE_FILE, ns=(time.time_ns(),) * 2)
             yield self.folder / key
@@ -227,7 +281,10 @@ class EnvironmentCache:
             self._reserved.pop(key, None)
 
     async def _make_room(self, noun: str, key: str, size: int) -> None:
-        """Reserve `size` bytes, and evict unused entries, oldest first, until all fit."""
+        """Reserve `size` bytes, and evict unused entries, oldest first, until all fit.
+
+        Those that resident programs need go last. Their wheels stay, so they can be built again.
+        """
         async with self._locks.setdefault("", trio.Lock()):
             others = [path for path in self.folder.iterdir() if path.name != key]
             usage = {path: _usage(path) for path in others}
@@ -242,18 +299,31 @@ class EnvironmentCache:
                 raise MeshError("environment-failed", message)
             self._reserved[key] = size
             total = size + sum(sizes.values())
-            for path in sorted(others, key=usage.__getitem__):
+            for path in sorted(others, key=lambda path: (self._is_needed(path), usage[path])):
                 if path.name not in self._users and (total > self._bytes_max or not sizes[path]):
                     total -= sizes[path]
                     async with self._locks.setdefault(path.name, trio.Lock()):
-                        with suppress(OSError):
-                            (path / _SIZE_FILE).unlink()
-                        await trio.to_thread.run_sync(_remove, path)
+                        await _delete(path)
+
+    def _is_needed(self, entry: Path) -> bool:
+        return any(os.access(entry / mark, os.F_OK) for mark in self._needed_marks)
 
 
 def is_complete(entry: Path) -> bool:
     """Return whether all of an entry of the cache is on disk."""
     return os.access(entry / _SIZE_FILE, os.F_OK)
+
+
+def _mark_of(wheels: Iterable[Cid]) -> str:
+    """Return the mark of an environment, which is the same whichever interpreter has built it."""
+    return _MARK_PREFIX + hashlib.sha256(" ".join(sorted(set(wheels))).encode()).hexdigest()[:32]
+
+
+async def _delete(entry: Path) -> None:
+    """Remove an entry, which first ceases to count as complete."""
+    with suppress(OSError):
+        (entry / _SIZE_FILE).unlink()
+    await trio.to_thread.run_sync(_remove, entry)
 
 
 async def _build_environment(

@@ -51,6 +51,7 @@ TAGS: dict[type, str] = {
     core.ResidentStarted: "ResidentStarted",
     core.DeleteResidentFolder: "DeleteResidentFolder",
     core.EndResident: "EndResident",
+    core.KeepEnvironments: "KeepEnvironments",
     core.RunResident: "RunResident",
     core.Draining: "Draining",
     core.DrainChanged: "DrainChanged",

@@ -147,10 +147,15 @@ class CopyRow(msgspec.Struct, array_like=True):
         return self.proven if self.is_rejected else self.wanted
 
     @property
-    def cids(self) -> list[Cid]:
-        """The blobs to keep. Those of a rejected or superseded version are not among them."""
+    def kept_versions(self) -> list[Version]:
+        """The versions that may still run. A rejected or superseded one is not among them."""
         versions = (self.proven, self.current, self.target if self.is_active else None)
-        return list(dict.fromkeys(cid for each in versions if each for cid in each.cids))
+        return [each for each in versions if each]
+
+    @property
+    def cids(self) -> list[Cid]:
+        """The blobs to keep, which are those of `kept_versions`."""
+        return list(dict.fromkeys(cid for each in self.kept_versions for cid in each.cids))
 
     def tombstone(self) -> CopyRow:
         """Return what remains of the record once the program is gone."""

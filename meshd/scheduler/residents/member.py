@@ -18,6 +18,7 @@ from meshd.core import (
     Effect,
     EndResident,
     Event,
+    KeepEnvironments,
     Leaving,
     LetterTaken,
     OwnerKind,
@@ -59,7 +60,7 @@ from protocols.resident import (
     ResidentReportSeen,
     ResidentState,
 )
-from protocols.types import MINUTE, SECOND, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Cid, Instant, NodeId
 
 RESIDENTS_MAX = 8
 """Maximum number of resident programs that one node runs. More are refused as "resident-full"."""
@@ -108,6 +109,7 @@ class ResidentMember:
 
     Attributes:
         copies: The programs by origin and name, with tombstones. Callers must not modify them.
+        environments: The wheels of each Python environment that the programs' versions need.
     """
 
     def __init__(
@@ -122,6 +124,7 @@ class ResidentMember:
         self._policy = policy
         self._courier = courier
         self.copies: dict[tuple[NodeId, str], Copy] = {}
+        self.environments: tuple[tuple[Cid, ...], ...] = ()
         self._reports: RetryQueue[Copy, ResidentMessage] = context.retry_queues.new(
             courier, ANSWER_BACKOFF
         )
@@ -187,6 +190,7 @@ class ResidentMember:
         for copy in self.installed():
             copy.fetch_at = now
             self._hold(copy.row)
+        self.environments = self._needed_environments()
 
     def _add(self, row: CopyRow) -> Copy:
         def can_run(version: Version) -> bool:
@@ -397,7 +401,8 @@ class ResidentMember:
         for copy in copies:
             self._stop_if_revoked(copy.row)
             actions = copy.supervisor.review(now)
-            after += self._record(copy, now)
+            if writes := self._record(copy, now):
+                after += (*writes, *self._review_environments())
             process = copy.supervisor.process
             for action in actions:
                 # An end must not overtake a start that may still be waiting for its commit.
@@ -418,6 +423,19 @@ class ResidentMember:
             return []
         self._hold(row)
         return [copy.persist()]
+
+    def _review_environments(self) -> list[Effect]:
+        """Tell the driver which environments are needed, if that has changed."""
+        needed = self._needed_environments()
+        if needed == self.environments:
+            return []
+        self.environments = needed
+        return [KeepEnvironments(needed)]
+
+    def _needed_environments(self) -> tuple[tuple[Cid, ...], ...]:
+        versions = (each for copy in self.installed() for each in copy.row.kept_versions)
+        needed = {wheels for each in versions for wheels in each.options.environments.values()}
+        return tuple(sorted(needed))
 
     def _hold(self, row: CopyRow) -> None:
         self._context.holds.declare(OwnerKind.RESIDENT, (row.name, row.origin), row.cids)

@@ -209,6 +209,31 @@ async def test_cache_evicts_the_least_recently_used_but_none_in_use(tmp_path: Pa
     assert set(cache.folder.iterdir()) == {folders["a"], folders["c"]}
 
 
+async def test_cache_evicts_what_a_resident_program_needs_last(tmp_path: Path) -> None:
+    cache = EnvironmentCache(tmp_path / "cache", 2_500_000)
+    cache.keep_for_residents([[Cid("a")]])
+    folders = {}
+    for name in "abc":
+        async with cache.using(PYTHON, big_wheel(tmp_path, name)) as folders[name]:
+            pass
+    assert set(cache.folder.iterdir()) == {folders["a"], folders["c"]}
+
+
+async def test_a_dropped_environment_is_deleted_unless_it_is_a_jobs(tmp_path: Path) -> None:
+    cache = EnvironmentCache(tmp_path / "cache")
+    wheels = {name: {Cid(name): make_wheel(tmp_path, name)} for name in ("old", "shared", "job")}
+    cache.keep_for_residents([wheels["old"], wheels["shared"]])
+    folders = {}
+    for name, each in wheels.items():
+        async with cache.using(PYTHON, each) as folders[name]:
+            pass
+    cache.keep_for_residents([])
+    async with cache.using(PYTHON, wheels["shared"]):
+        await cache.delete_dropped()
+    await cache.delete_dropped()
+    assert set(cache.folder.iterdir()) == {folders["shared"], folders["job"]}
+
+
 async def test_environment_is_built_once_and_survives_a_restart(tmp_path: Path) -> None:
     wheels = big_wheel(tmp_path, "a")
 
