@@ -97,6 +97,8 @@ class WorldApplications:
         self.spawned = NodePrograms(self.loop.spawn)
         self.client_threads = ClientThreads()
         self.replacements = ReplacementsInUse()
+        self.requirements: set[str] = set()
+        """The requirements that clients have named, which count as installed libraries."""
         self._attended: set[str] = set()
         """The names of the hosts that have a client."""
         self._earlier_files: set[Path] = set()
@@ -215,7 +217,7 @@ class WorldApplications:
 
     def _may_hold_descriptors(self, host: Host) -> bool:
         """Return whether a host's ended programs may have left a file or a bound socket open."""
-        return bool(self.loop.real_waits.addresses) or any(
+        return bool(self.loop.real_waits.ports.used) or any(
             path.is_relative_to(self.home_of(host)) or not path.is_relative_to(self.folder)
             for path in _open_files() - self._earlier_files
         )

@@ -122,6 +122,7 @@ class SimulatedMachine(ClientMachine):
                     f"simulated nodes install nothing, and {requirement!r} is not installed beside "
                     'the simulation: install it and require it by name, or use driver="real"'
                 )
+            self._shared.requirements.add(requirement)
         return True
 
     def raise_if_stopped(self) -> None:

@@ -25,7 +25,7 @@ from protocols.types import Instant
 from sim.drivers.programs.interrupts import IS_IN_PROGRAM, ProgramInterrupt
 from sim.drivers.programs.user_lines import awaiting_frames, frames_of, user_line
 from sim.outcomes.program_log import ProgramLog
-from sim.scenario.errors import ScenarioError
+from sim.scenario.errors import ScenarioError, UnsupportedWait
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
 
@@ -152,6 +152,15 @@ class ProgramRun(ABC):
             self.has_failed = True
             self.log("ERROR", "".join(traceback.format_exception(error)).rstrip())
             self.program.on_error(error)
+
+    def refuse(self, message: str, line: str = "") -> UnsupportedWait:
+        """Stop the simulation, and return the error for the calling thread to raise.
+
+        Raising alone would not do, because the program may catch the error and try again.
+        """
+        error = UnsupportedWait(f"{line or self.line()}: {message}")
+        self.fail(error)
+        return error
 
     def log(self, level: str, text: str) -> None:
         """Add a record to the run's log, unless the program is only being unwound after a crash."""

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import psutil
 
 from protocols.types import Instant
+from sim.drivers.programs.local_ports import LocalPorts
 from sim.drivers.programs.user_lines import frames_of, user_line
 
 HELPER_GRACE_S = 1.0
@@ -68,8 +69,7 @@ class RealWaits:
 
     def __init__(self) -> None:
         self.open: list[RealWait] = []
-        self.addresses: set[object] = set()
-        """The ports and paths of the programs' own sockets."""
+        self.ports = LocalPorts()
         self.active_thread: threading.Thread | None = None
         """The thread that has the turn."""
         self.last_step: Callable[[], str] | None = None

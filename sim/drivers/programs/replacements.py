@@ -33,6 +33,9 @@ class Replacement:
         self._find = find
         self._is_method = inspect.isclass(owner) and not inspect.ismethod(self.real)
         update_wrapper(self, self.real, updated=())
+        if inspect.iscoroutinefunction(self.real):  # `inspect` and `mock` must still see one.
+            for part in ("__code__", "__defaults__", "__kwdefaults__"):
+                setattr(self, part, getattr(self.real, part))
 
     def __call__(self, /, *arguments: Any, **keys: Any) -> Any:
         __tracebackhide__ = True

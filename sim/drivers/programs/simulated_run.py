@@ -13,10 +13,10 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from contextvars import Context, copy_context
 from functools import partial
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -28,13 +28,15 @@ from meshd.client.mesh import mesh_on
 from meshd.host.adapters.private_parts import size_of
 from protocols.types import Instant
 from sim.drivers.programs import real_waits
+from sim.drivers.programs.aligned_sleeps import calling_frame, lateness_of
 from sim.drivers.programs.asyncio_loop import ProgramLoop
 from sim.drivers.programs.guest_loop import GuestLoop
+from sim.drivers.programs.local_ports import is_local, peer_of, port_of
 from sim.drivers.programs.process_state import ProcessState
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram, ProgramRun, Wakeup
-from sim.drivers.programs.real_waits import RealWait
+from sim.drivers.programs.real_waits import IdleTimer, RealWait
 from sim.drivers.programs.user_lines import awaiting_frames, frames_of, user_line
-from sim.drivers.programs.worker_threads import WorkerThread, current_worker
+from sim.drivers.programs.worker_threads import WorkerThread, current_worker, is_in_blocking_io
 from sim.engine.host import Host
 from sim.scenario.errors import UnsupportedWait
 
@@ -47,6 +49,9 @@ WORKER_THREADS_MAX = 40
 
 CLOCK_READS_MAX = 1_000_000
 """Number of readings of one instant from which a long standstill counts as polling the clock."""
+
+READERS_MAX = 1_000
+"""Number of readings of one instant whose callers are noted, to recognise an aligned sleep."""
 
 LOOP_CONDITIONS_MAX = 20
 """Number of readings in `while` conditions that count as polling, once a standstill is long.
@@ -80,6 +85,12 @@ ENDLESS_PROCESS = (
 )
 """The refusal of a wait for a long-lived or hanging subprocess."""
 
+BUSY_POOL = (
+    "the event loop cannot wait for a thread pool whose call needs simulated time to pass: await "
+    "the call, use `await asyncio.to_thread(pool.shutdown)`, or shut down with wait=False"
+)
+"""The refusal of a `shutdown` that would block the loop on which the pool's threads wait."""
+
 THREAD_OWNERS: WeakKeyDictionary[threading.Thread, SimulatedRun] = WeakKeyDictionary()
 """The run that has started each thread which does not take turns."""
 
@@ -105,10 +116,15 @@ class SimulatedRun(ProgramRun):
         self._asyncio_wait: RealWait | None = None
         self._executors: WeakKeyDictionary[Executor, trio.CapacityLimiter] = WeakKeyDictionary()
         self._workers: list[WorkerThread] = []
+        self._pools: dict[WorkerThread, Executor | None] = {}
         self._processes: list[subprocess.Popen[Any]] = []
         self._threads: dict[threading.Thread, tuple[Instant, str]] = {}
         """The instant and the line at which the program has started each thread of its own."""
         self._read_at: Instant | None = None
+        self._readers: set[CodeType] = set()
+        """The user's functions that have read a clock at the instant `_read_at`."""
+        self.caches: dict[int, tuple[object, float]] = {}
+        """The caches with a real timer and the `monotonic` time of their first hits, by id."""
         self._reads = 0
         self._loop_conditions = 0
         self._review_at = 0.0
@@ -162,12 +178,9 @@ class SimulatedRun(ProgramRun):
             self._kill_processes()
 
     def refuse(self, message: str, line: str = "") -> UnsupportedWait:
-        """Stop the simulation from any thread, and return the error for that thread to raise.
-
-        Raising alone would not do, because the program may catch the error and try again.
-        """
+        """Stop the simulation from any thread, and cancel the program."""
         error = UnsupportedWait(f"{line or self.line()}: {message}")
-        if threading.current_thread() is self.loop.thread or current_worker():
+        if self.is_on_loop or current_worker():
             self.fail(error)
         else:
             self.loop.call_soon(partial(self.fail, error))
@@ -200,6 +213,7 @@ class SimulatedRun(ProgramRun):
         self._reads += 1
         if self._read_at != self.loop.now:
             self._read_at = self.loop.now
+            self._readers.clear()
             self._reads = 0
             self._loop_conditions = 0
             self._review_at = time.perf_counter() + real_waits.STANDSTILL_S
@@ -211,8 +225,19 @@ class SimulatedRun(ProgramRun):
                     "this loop polls a clock that stands still until the program sleeps: await a "
                     "sleep in it, or time real work with time.perf_counter"
                 )
+        if self._reads < READERS_MAX and (reader := calling_frame()):
+            self._readers.add(reader.f_code)
+
+    def lateness_of(self, seconds: float) -> float:
+        """Return the time to add to a sleep of the calling code: 0, unless it is aligned."""
+        return lateness_of(seconds, self._readers if self._read_at == self.loop.now else ())
 
     # --- threads --------------------------------------------------------------------------------
+
+    @property
+    def is_on_loop(self) -> bool:
+        """Whether the calling thread is that of the event loop."""
+        return threading.current_thread() is self.loop.thread
 
     def can_block(self) -> bool:
         return current_worker() is not None
@@ -222,11 +247,12 @@ class SimulatedRun(ProgramRun):
         assert worker is not None
         scope = trio.CancelScope()
         wakeup.on_release = partial(self.call_in_loop, scope.cancel)
+        limit_s = math.inf if timeout_s is None else timeout_s + self.lateness_of(timeout_s)
 
         async def sleep() -> None:
             with scope:
                 # Even the shortest wait takes time, so that a loop of them cannot stop the clock.
-                await trio.sleep(math.inf if timeout_s is None else max(timeout_s, 1e-6))
+                await trio.sleep(max(limit_s, 1e-6))
 
         if not wakeup.is_released:
             worker.wait(sleep)
@@ -248,11 +274,38 @@ class SimulatedRun(ProgramRun):
             worker = self.new_worker(send.send_nowait)
             worker.start(partial(copy_context().run, work), executor.submit if executor else None)
             self._workers.append(worker)
+            self._pools[worker] = executor
             with trio.CancelScope(shield=True):
                 ending = await receive.receive()
             self._workers.remove(worker)
+            del self._pools[worker]
         result: T = ending.unwrap()
         return result
+
+    def await_pool(self, pool: Executor) -> None:
+        """Let a pool's calls of `in_thread` end before its threads are joined, or refuse to."""
+        if not any(each is pool and worker.is_waiting for worker, each in self._pools.items()):
+            return
+        worker = current_worker()
+        if worker is None:
+            raise self.refuse(BUSY_POOL)
+        limiter = self._executors[pool]
+
+        async def drain() -> None:
+            async with AsyncExitStack() as tokens:
+                for _ in range(int(limiter.total_tokens)):
+                    await limiter.acquire_on_behalf_of(borrower := object())
+                    tokens.callback(limiter.release_on_behalf_of, borrower)
+
+        worker.wait(drain)
+
+    def block_loop(self, attempt: Callable[[float], object]) -> None:
+        """Block the loop until an attempt with a real timeout succeeds, or seems never to."""
+        timer = IdleTimer()
+        while not attempt(real_waits.IDLE_WAIT_MAX_S / 8):
+            is_idle = timer.has_reached(real_waits.IDLE_WAIT_MAX_S)
+            if is_idle and not any(map(is_in_blocking_io, self._threads)):
+                raise self.refuse(ENDLESS_BLOCK)
 
     def unwind_threads(self) -> None:
         """End the threads of `in_thread`, before the cleanup of a task can join one of them."""
@@ -292,6 +345,10 @@ class SimulatedRun(ProgramRun):
 
     # --- subprocesses and sockets ---------------------------------------------------------------
 
+    @property
+    def has_processes(self) -> bool:
+        return any(process.poll() is None for process in self._processes)
+
     def add_process(self, process: subprocess.Popen[Any]) -> None:
         """Follow a subprocess that the program has started."""
         self._processes = [*(each for each in self._processes if each.returncode is None), process]
@@ -330,21 +387,23 @@ class SimulatedRun(ProgramRun):
         """Refuse a socket that leads outside, and return whether a subprocess may serve it."""
         if not stat.S_ISSOCK(os.fstat(descriptor).st_mode):
             return True
+        ports = self.loop.real_waits.ports
         channel = socket.socket(fileno=descriptor)
         try:
-            peer = channel.getpeername()
-        except OSError:  # It listens, or has no fixed peer.
-            return False
+            peer = peer_of(channel)
+            if not peer:  # Without an address it is one of a pair, and with None it has no peer.
+                return peer is not None
+            if ports.is_inside(channel):
+                return False
+            if channel.type == socket.SOCK_DGRAM:
+                is_outside = ports.leads_outside(peer, channel.type)
+            else:
+                is_outside = not is_local(peer) or port_of(peer) not in ports.used
         finally:
             channel.detach()
-        self.check_address(peer)
-        return not peer
-
-    def check_address(self, address: Any) -> None:
-        """Refuse to await a peer unless it is a socket of a program, or the other one of a pair."""
-        is_local = not isinstance(address, tuple) or address[0] in ("127.0.0.1", "::1", "localhost")
-        if address and not (is_local and port_of(address) in self.loop.real_waits.addresses):
+        if is_outside:
             raise self.refuse(OUTSIDE_SOCKET)
+        return False
 
     @contextmanager
     def awaiting(self, descriptor: int) -> Iterator[None]:
@@ -353,7 +412,7 @@ class SimulatedRun(ProgramRun):
         line = partial(str, self.line())
 
         def poll() -> bool:
-            return may_be_process and any(each.poll() is None for each in self._processes)
+            return may_be_process and self.has_processes
 
         wait = RealWait(poll, line, partial(self._give_up_processes, line))
         self.loop.real_waits.open.append(wait)
@@ -396,9 +455,15 @@ _CONTEXT_SWITCH = _ContextSwitch()
 """The only instance, which trio adds to a run once however often it is asked."""
 
 
-def port_of(address: Any) -> object:
-    """Return the port of an IP address, or the path of a Unix socket."""
-    return address[1] if isinstance(address, tuple) else os.fsdecode(address)
+def calling_run(caller: FrameType) -> SimulatedRun | None:
+    """Return the run of the calling task or worker thread, if it is in simulated time."""
+    run = CURRENT_RUN.get()
+    return run if isinstance(run, SimulatedRun) else None
+
+
+def owning_run(caller: FrameType) -> SimulatedRun | None:
+    """Return what `calling_run` does, or the run that has started the calling thread."""
+    return calling_run(caller) or THREAD_OWNERS.get(threading.current_thread())
 
 
 def _is_in_loop_condition() -> bool:

@@ -12,23 +12,25 @@ import queue
 import random
 import sched
 import signal
+import sys
 import threading
 import time
 import uuid
 from collections.abc import Callable, Iterable
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 from types import FrameType, SimpleNamespace
 from typing import Any
 
 import time_machine
+import trio
 
 from meshd.host.adapters.private_parts import waiting_on
 from protocols.types import SECOND
-from sim.drivers.programs import real_waits
+from sim.drivers.programs.process_calls import install_process_calls
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram, ProgramRun, Wakeup
 from sim.drivers.programs.replacements import Replacement, Replacements
-from sim.drivers.programs.simulated_run import ENDLESS_BLOCK, SimulatedRun
+from sim.drivers.programs.simulated_run import SimulatedRun
 from sim.drivers.programs.user_lines import package_of, user_line
 from sim.drivers.programs.worker_threads import current_worker
 
@@ -39,6 +41,16 @@ _WAIT_IN_REAL_TIME = {
     *("meshd", "psutil"),
 }
 """The packages that wait for real things, and so keep the real `monotonic` and `sleep`."""
+
+_TIMERS = (
+    (asyncio, "sleep", 0, "delay"),
+    (asyncio, "timeout", 0, "delay"),
+    (asyncio, "wait_for", 1, "timeout"),
+    (asyncio.BaseEventLoop, "call_later", 1, "delay"),
+    (trio, "sleep", 0, "seconds"),
+    (trio, "move_on_after", 0, "seconds"),
+)
+"""The functions that a loop may align to the clock, with the position and name of the duration."""
 
 _timed_out_s = ContextVar("timed_out_s", default=0.0)
 """The real timeouts that have expired in a program, which `queue` and `threading` must count."""
@@ -68,6 +80,10 @@ def _simulated_run(caller: FrameType) -> SimulatedRun | None:
     return run if isinstance(run, SimulatedRun) else None
 
 
+def _timing_run(caller: FrameType) -> SimulatedRun | None:
+    return None if package_of(caller) in ("sim", "trio") else _simulated_run(caller)
+
+
 # --- clocks -------------------------------------------------------------------------------------
 
 
@@ -91,6 +107,12 @@ def _install_clocks(changes: Replacements) -> None:
     changes.replace(threading, "_time", _time_of_timeouts, _simulated_run)
     changes.replace(queue, "time", _time_of_timeouts, _simulated_run)
     changes.replace(threading.Condition, "wait", _wait_for_notification, _notified_run)
+    for owner, name, position, key in _TIMERS:
+        changes.replace(owner, name, partial(_start_timer, position, key), _timing_run)
+    changes.replace(trio, "sleep_until", _sleep_until, _timing_run)
+    # If it is imported later, the default timer of its caches is the replaced `monotonic`.
+    if cache := getattr(sys.modules.get("cachetools"), "TTLCache", None):
+        changes.replace(cache, "__getitem__", _look_up_in_cache, _simulated_run)
 
 
 class _RealTraveller(time_machine.Traveller):
@@ -138,14 +160,47 @@ def _sleep(run: ProgramRun, real: Callable[[float], None], seconds: float) -> No
     real(seconds)
 
 
+def _start_timer(
+    position: int, key: str, run: SimulatedRun, real: Any, /, *arguments: Any, **keys: Any
+) -> Any:
+    """Call one of `_TIMERS`, with a slightly longer duration if that is aligned to the clock."""
+    seconds = arguments[position] if position < len(arguments) else keys.get(key)
+    if not isinstance(seconds, int | float) or not (lateness_s := run.lateness_of(seconds)):
+        return real(*arguments, **keys)
+    if key in keys:
+        return real(*arguments, **keys | {key: seconds + lateness_s})
+    return real(*arguments[:position], seconds + lateness_s, *arguments[position + 1 :], **keys)
+
+
+def _sleep_until(run: SimulatedRun, real: Any, deadline: float) -> Any:
+    return real(deadline + run.lateness_of(deadline - run.monotonic()))
+
+
+def _look_up_in_cache(run: SimulatedRun, real: Any, cache: Any, *arguments: Any) -> Any:
+    """Warn if a `TTLCache` with a real timer still has hits after its lifetime has passed."""
+    value = real(cache, *arguments)
+    reading = cache.timer()
+    is_monotonic = isinstance(reading, float) and abs(reading - Context().run(time.monotonic)) < 1
+    if is_monotonic and reading != run.monotonic():
+        _, first_hit_s = run.caches.setdefault(id(cache), (cache, run.monotonic()))
+        if run.monotonic() - first_hit_s >= cache.ttl:
+            run.warn(
+                "this TTLCache has stored the real clock, so its entries do not expire in "
+                "simulated time: create it with timer=time.time"
+            )
+    return value
+
+
 def _notified_run(caller: FrameType) -> ProgramRun | None:
-    """Return the calling run, unless it waits for a future that a real executor will complete."""
+    """Return the calling run, unless a thread waits for a future of a real executor."""
     run = _run_with_clock(caller)
     if run is None or (caller.f_back and caller.f_back.f_code.co_qualname == "Thread.start"):
         return None
     worker = current_worker()
     is_future = "concurrent" in (package_of(caller), package_of(caller.f_back or caller))
-    return None if is_future and not (worker and worker.has_called_loop) else run
+    if is_future and not (worker and worker.has_called_loop):
+        return run if isinstance(run, SimulatedRun) and run.is_on_loop else None
+    return run
 
 
 def _wait_for_notification(
@@ -155,9 +210,11 @@ def _wait_for_notification(
     is_simulated = isinstance(run, SimulatedRun)
     may_be_real = isinstance(run, SimulatedRun) and run.has_own_threads
     if may_be_real or not run.can_block():
-        if isinstance(run, SimulatedRun) and timeout is None and not may_be_real:
-            if not real(condition, real_waits.IDLE_WAIT_MAX_S):
-                raise run.refuse(ENDLESS_BLOCK)
+        if isinstance(run, SimulatedRun) and timeout is None and not run.can_block():
+            waiter = threading.Lock()
+            waiter.acquire()
+            with waiting_on(condition, waiter):
+                run.block_loop(lambda seconds: waiter.acquire(timeout=seconds))
             return True
         is_notified: bool = real(condition, timeout)
         if is_simulated and timeout and not is_notified:
@@ -189,6 +246,7 @@ def _install_surroundings(changes: Replacements) -> None:
     # Only the main thread may set a handler, and no real signal is meant for a program.
     changes.replace(signal, "signal", _set_handler, _any_run)
     changes.replace(asyncio.SelectorEventLoop, "add_signal_handler", _add_handler, _any_run)
+    install_process_calls(changes)
 
 
 def _set_handler(run: ProgramRun, real: object, number: int, handler: object) -> object:

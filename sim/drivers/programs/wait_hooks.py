@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
 import subprocess
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from functools import partial
 from pathlib import Path
@@ -23,22 +23,17 @@ import trio
 from meshd.host.adapters import private_anyio, private_trio
 from sim.drivers.programs.guest_loop import GuestLoop
 from sim.drivers.programs.process_state import ProcessState
-from sim.drivers.programs.program_run import CURRENT_RUN
 from sim.drivers.programs.replacements import Replacements
-from sim.drivers.programs.simulated_run import THREAD_OWNERS, SimulatedRun, port_of
+from sim.drivers.programs.simulated_run import THREAD_OWNERS, SimulatedRun, calling_run
+from sim.drivers.programs.socket_hooks import install_socket_hooks
 from sim.drivers.programs.worker_threads import current_worker
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
 
 
-def _any_thread(caller: FrameType) -> SimulatedRun | None:
-    run = CURRENT_RUN.get()
-    return run if isinstance(run, SimulatedRun) else None
-
-
 def _loop_thread(caller: FrameType) -> SimulatedRun | None:
-    run = _any_thread(caller)
-    return run if run and threading.current_thread() is run.loop.thread else None
+    run = calling_run(caller)
+    return run if run and run.is_on_loop else None
 
 
 def _own_thread(caller: FrameType) -> SimulatedRun | None:
@@ -49,22 +44,22 @@ def _install(changes: Replacements) -> None:
     hooks: tuple[tuple[Any, str, Callable[..., Any], Callable[[FrameType], object]], ...] = (
         (GuestLoop, "run_thread", _start_worker, _loop_thread),
         (*private_trio.THREAD_LIMITER, lambda run, _: run.limiter, _loop_thread),
-        (*private_trio.MESSAGE_SENDER, _call_back, _any_thread),
+        (*private_trio.MESSAGE_SENDER, _call_back, calling_run),
         (*private_anyio.THREAD_RUNNER, _in_anyio_worker, _loop_thread),
-        (threading.Thread, "start", _start_own_thread, _any_thread),
+        (threading.Thread, "start", _start_own_thread, calling_run),
         (trio.lowlevel.TrioToken, "run_sync_soon", _call_from_own_thread, _own_thread),
-        (asyncio.BaseEventLoop, "run_forever", _run_own_loop, _any_thread),
-        (trio, "run", _run_own_loop, _any_thread),
-        (subprocess.Popen, "__init__", _start_process, _any_thread),
-        (os, "chdir", _change_directory, _any_thread),
+        (asyncio.BaseEventLoop, "run_forever", _run_own_loop, calling_run),
+        (trio, "run", _run_own_loop, calling_run),
+        (subprocess.Popen, "__init__", _start_process, calling_run),
+        (os, "chdir", _change_directory, calling_run),
         (private_trio.IO_MANAGER, "wait_readable", _await_descriptor, _loop_thread),
         (private_trio.IO_MANAGER, "wait_writable", _await_descriptor, _loop_thread),
-        (socket.socket, "bind", _bind, _loop_thread),
-        (socket.socket, "connect", _address_peer, _loop_thread),
-        (socket.socket, "sendto", _address_peer, _loop_thread),
+        (ThreadPoolExecutor, "shutdown", _shut_down_pool, calling_run),
+        (threading.Thread, "join", _join, _loop_thread),
     )
     for hook in hooks:
         changes.replace(*hook)
+    install_socket_hooks(changes)
     changes.undo.callback(THREAD_OWNERS.clear)
 
 
@@ -138,18 +133,23 @@ async def _await_descriptor(run: SimulatedRun, real: Any, manager: Any, file: An
         await real(manager, file)
 
 
-def _bind(run: SimulatedRun, real: Any, channel: socket.socket, *arguments: Any) -> Any:
-    """Make a call that gives a socket its address, and remember that as one of the simulation."""
+def _shut_down_pool(
+    run: SimulatedRun, real: Any, pool: ThreadPoolExecutor, wait: bool = True, **keys: Any
+) -> None:
     try:
-        return real(channel, *arguments)
-    finally:
-        run.loop.real_waits.addresses.add(port_of(channel.getsockname()))
+        if wait:
+            run.await_pool(pool)
+    except BaseException:
+        real(pool, False, **keys)
+        raise
+    real(pool, wait, **keys)
 
 
-def _address_peer(run: SimulatedRun, real: Any, channel: socket.socket, *arguments: Any) -> Any:
-    if not channel.getblocking():
-        run.check_address(arguments[-1])
-    return _bind(run, real, channel, *arguments)
+def _join(run: SimulatedRun, real: Any, thread: threading.Thread, timeout: Any = None) -> None:
+    if timeout is None and not run.program.has_real_clock:
+        run.block_loop(lambda seconds: real(thread, seconds) or not thread.is_alive())
+    else:
+        real(thread, timeout)
 
 
 WAIT_HOOKS = Replacements(_install)

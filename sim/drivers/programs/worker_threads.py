@@ -40,6 +40,12 @@ def current_worker() -> WorkerThread | None:
     return getattr(_local, "worker", None)
 
 
+def is_in_blocking_io(thread: threading.Thread) -> bool:
+    """Return whether a thread waits for a real socket or subprocess, which may take any time."""
+    packages = (package_of(frame) for frame in frames_of(thread))
+    return next((each for each in packages if each != "sim"), "") in _BLOCKING_IO
+
+
 class WorkerThread:
     """One blocking call. It runs in no simulated time until it ends, sleeps or calls its loop.
 
@@ -73,6 +79,11 @@ class WorkerThread:
         self._is_abandoned = False
         self._wait_scope = trio.CancelScope()
         self._interruption: BaseException | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the thread has given up its turn, and goes on only if the loop does."""
+        return self._is_waiting
 
     def start(self, work: Callable[[], Any], submit: Callable[..., object] | None = None) -> None:
         """Give the turn to a new thread, or to a free one of the executor that has `submit`."""
@@ -189,8 +200,7 @@ class WorkerThread:
         return user_line(frames_of(self._thread))
 
     def _give_up(self) -> None:
-        innermost = frames_of(self._thread)[:1]
-        if self._on_stuck and innermost and package_of(innermost[0]) not in _BLOCKING_IO:
+        if self._on_stuck and self._thread.is_alive() and not is_in_blocking_io(self._thread):
             self._on_stuck(self._line())
             self._abandon()
 

@@ -110,6 +110,51 @@ def test_a_crash_unwinds_a_thread_that_its_executor_joins():
         assert (handle.wait(), mesh.now_s) == ({"a": None}, 110)
 
 
+def test_a_loop_that_joins_its_sleeping_pool_is_refused():
+    async def program(client):
+        with ThreadPoolExecutor() as pool:
+            asyncio.get_running_loop().run_in_executor(pool, time.sleep, 3)
+            await asyncio.sleep(1)
+
+    with refused("thread pool"):
+        run(program)
+
+
+def test_a_thread_may_join_a_sleeping_pool():
+    async def program(client):
+        pool = ThreadPoolExecutor(1)
+        for _ in range(2):
+            asyncio.get_running_loop().run_in_executor(pool, time.sleep, 3)
+        await asyncio.sleep(1)
+        await asyncio.to_thread(pool.shutdown)
+
+    assert run(program) == (None, 6)
+
+
+def test_a_loop_that_waits_for_a_future_behind_a_sleeping_call_is_refused(impatient):
+    async def program(client):
+        pool = ThreadPoolExecutor(1)
+        asyncio.get_running_loop().run_in_executor(pool, time.sleep, 3)
+        await asyncio.sleep(1)
+        pool.submit(int).result()
+
+    with refused("stands still"):
+        run(program)
+
+
+def test_a_loop_that_joins_a_thread_which_needs_it_is_refused(impatient):
+    async def program(client):
+        thread = threading.Thread(target=done.wait)
+        thread.start()
+        asyncio.get_running_loop().call_later(1, done.set)
+        thread.join()
+
+    done = threading.Event()
+    with refused("stands still"):
+        run(program)
+    done.set()
+
+
 def test_blocking_calls_keep_their_real_timeouts():
     def program(client):
         with pytest.raises(subprocess.TimeoutExpired):

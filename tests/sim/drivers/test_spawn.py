@@ -7,6 +7,7 @@ import signal
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import anyio
 import pytest
@@ -40,7 +41,7 @@ def mesh(driver: str) -> Iterator[Simulation]:
 def ctrl_c():
     """Return a function that presses Ctrl-C, even in a background job, which ignores SIGINT."""
     previous = signal.signal(signal.SIGINT, signal.default_int_handler)
-    yield lambda: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+    yield partial(signal.pthread_kill, threading.main_thread().ident, signal.SIGINT)
     signal.signal(signal.SIGINT, previous)
 
 
