@@ -291,8 +291,8 @@ class Node:
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
     _service_features: tuple[str, ...] = ()
-    _has_had_files = False
-    """Whether the node has had published files in this run, which its presence then says."""
+    _advertises_files = False
+    """The value of `PublishedFiles.is_advertised` that the node's presence reflects."""
 
     def __init__(
         self,
@@ -527,8 +527,9 @@ class Node:
             effects += [] if type(event) is Started else self._announce(now)
         if type(event) in _CHANGE_PRESENCE:
             effects += self._publish_presence(cast(_PresenceChange, event), now)
-        elif self._service_features != self.service_calls.features or (
-            self._commits and not self._has_had_files and self.files.count  # A job's first file.
+        elif (
+            self._service_features != self.service_calls.features
+            or self._advertises_files != self.files.is_advertised
         ):
             effects += self._publish_presence(None, now)
         if now >= steady.save_at or (self._commits and now >= steady.stale_at):
@@ -582,7 +583,9 @@ class Node:
             self.is_sick = bool(event.code)
             self._commit_s = event.commit_s
         elif event is None or isinstance(event, FilePublished):
-            is_known = self._has_had_files or FILES in self.config.features or not self.files.count
+            if FILES in self.config.features:  # The presence has the feature in any case.
+                self._advertises_files = self.files.is_advertised
+            is_known = self._advertises_files == self.files.is_advertised
             if is_known and self._service_features == self.service_calls.features:
                 return []
         else:
@@ -591,10 +594,10 @@ class Node:
 
     def _announce(self, now: Instant) -> list[Effect]:
         """Publish the presence that describes the node as it is."""
-        self._has_had_files |= self.files.count > 0
+        self._advertises_files = self.files.is_advertised
         self._service_features = self.service_calls.features
         features = self.config.features + self._models + self._service_features
-        if self._has_had_files and FILES not in features:
+        if self._advertises_files and FILES not in features:
             features += (FILES,)
         if self.is_sick:
             features += (SICK,)

@@ -34,7 +34,7 @@ from meshd.network.files.usage import AnyFile, FileUsage, NewFile
 from meshd.routing.router import Router
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.files import CHANGES_MAX, SECOND_COPY, FileChanges, OutputFile, PublishedFile
-from protocols.types import SECOND, Cid, Instant, NodeId
+from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
 
 FILE_ROW = RowKind("file/", packed(PublishedFile), RowPolicy.DATA)
 """The stored rows of this node's published files."""
@@ -74,6 +74,12 @@ REMOVED_OUTPUTS_MAX = 10_000
 REPAIR_WAIT_NS = 30 * SECOND
 """Time for which a file whose blob is damaged stays listed, so that it can be stored again."""
 
+ADVERTISE_EMPTY_NS = HOUR
+"""Time after the removal of its last file for which a node still advertises that it has files.
+
+This hysteresis spares the mesh two presences for each file that a node keeps only briefly.
+"""
+
 
 class _Removal(NamedTuple):
     """A tombstone: the record of a file that followers may still list."""
@@ -110,6 +116,10 @@ class PublishedFiles:
         self.retention = retention
         self.in_doubt: set[PublishedFile] = set()
         """The outputs of jobs that may yet be withdrawn. `UnsettledPublications` maintains it."""
+        self.is_advertised = False
+        """Whether the node's presence must say that it has files, which makes others poll it."""
+        self._withdraw_at: Instant | None = None
+        """The time at which the advertisement ends, or None while there are files."""
         self._me = me
         self._router = router
         self._blobs = blobs
@@ -215,6 +225,9 @@ class PublishedFiles:
             case _:
                 assert isinstance(event, TimerFired)
                 self._review_at = None
+                if self._withdraw_at is not None and self._withdraw_at <= steady:
+                    self._withdraw_at = None
+                    self.is_advertised = False
                 effects = [*self._drop_unrepaired(steady), *self._remove_expired(steady)]
                 return effects + self._make_room(steady)
 
@@ -223,7 +236,8 @@ class PublishedFiles:
             return self._router.steady.mission_time(self._review_at)
         oldest = self._table.oldest()
         expiry = None if oldest is None else self.retention.expiry(oldest.published_at)
-        times = [at for at in (expiry, next(iter(self._damaged.values()), None)) if at is not None]
+        repair_by = next(iter(self._damaged.values()), None)
+        times = [at for at in (expiry, repair_by, self._withdraw_at) if at is not None]
         return self._router.steady.mission_time(min(times)) if times else None
 
     def _restore(self, started: Started, steady: Instant) -> list[Effect]:
@@ -331,6 +345,8 @@ class PublishedFiles:
 
     def _charge(self, file: PublishedFile) -> None:
         """Count a file that has just been put in the tables."""
+        self.is_advertised = True
+        self._withdraw_at = None
         self._usage.add(file)
         if self.is_own(file.name):
             self._own_usage.add(file)
@@ -466,6 +482,8 @@ class PublishedFiles:
         self._bury(file, steady)
         forgotten = [*self.set_other_holder(name, None), *self._unmark(name)]
         self.holds.release(OwnerKind.FILE, name)
+        if self.count == 1:
+            self._withdraw_at = steady + ADVERTISE_EMPTY_NS
         return [self._table.remove(name), *forgotten]
 
     def _unmark(self, name: str) -> list[Effect]:
