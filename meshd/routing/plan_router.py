@@ -359,6 +359,13 @@ class PlanRouter(Router):
         peers, until = self.planned_peers(now)
         return ExchangeWindow(now if peers or until is None else until, until)
 
+    def signals_new_route(self, node: NodeId) -> bool:
+        """A search waits for every contact of the plan, so a later one finds nothing more.
+
+        A user's rule, in contrast, may depend on the time or on queues.
+        """
+        return not self.is_ruled(self._me, node)
+
     def needs_longer_plan(self, node: NodeId, now: Instant) -> bool:
         vertex = self.node_index.vertex
         if node in self.directory.verdicts or node not in vertex:

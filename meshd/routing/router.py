@@ -693,6 +693,13 @@ class Router(ABC):
         """
         return ExchangeWindow(now)
 
+    def signals_new_route(self, node: NodeId) -> bool:
+        """Return whether a node without a route can gain one only with a `RoutesChanged`.
+
+        If so, whatever waits for that route need not poll.
+        """
+        return False
+
     def needs_longer_plan(self, node: NodeId, now: Instant) -> bool:
         """Return whether the plan has no round trip to a live node, even if no link had failed."""
         return False

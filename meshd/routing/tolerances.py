@@ -67,6 +67,12 @@ A commit may have to wait this long for its quorum.
 CLOCK_TOLERANCE_NS = 60 * SECOND
 """Largest difference between the clocks of two nodes that costs no work and no message."""
 
+UNROUTED_RETRY_NS = 10 * MINUTE
+"""Interval at which a missing route is sought although a `RoutesChanged` will announce it.
+
+It is a safety net for the routes that a step of the clock brings back.
+"""
+
 PASS_TOLERANCE_NS = 120 * SECOND + CLOCK_TOLERANCE_NS
 """Time by which a pass may begin or end earlier or later than predicted, by a node's own clock."""
 

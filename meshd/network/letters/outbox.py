@@ -27,7 +27,7 @@ from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import PACKET_OVERHEAD_BYTES, THIN_BPS, RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER
+from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER, UNROUTED_RETRY_NS
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
@@ -70,6 +70,8 @@ Half of it is a wait that no longer counts as a gap. The rest allows for the age
 RETRY_BACKOFF = Backoff(SECOND, 32 * SECOND)
 """Delay before a letter is retransmitted that was refused, or whose packet was reported lost."""
 
+ROUTING_CODES = ("no-route", "expires-before-arrival", "unknown-node")
+"""The causes of a loss that a change of routes can remove."""
 
 ROUTE_BACK_NS = SECOND // 4
 """Delay between finding a new route and retransmitting a lost letter over it.
@@ -126,6 +128,8 @@ class LetterInTransit:
     """
     sending_ns: Duration = 0
     """Time that a thin route needs for the latest copy and those ahead of it, or else 0."""
+    awaits_route: bool = False
+    """Whether the letter has used up its backoff, and now waits for a route that is in time."""
     loss_code: str = ""
     """The error code with which the latest copy was reported lost, or "" if it was not."""
     sent_at: Instant = 0
@@ -291,7 +295,19 @@ class LetterOutbox:
             return []
         if event.code == ENCRYPTION_REQUIRED:  # only an upgrade or a setting ends this
             self.refusals[sending.posted.letter.id] = event.code
-        return self._retry_later(replace(sending, lost=True, loss_code=event.code), now)
+        awaits_route = (
+            event.code in ROUTING_CODES
+            and RETRY_BACKOFF.delay_ns(sending.tries) == RETRY_BACKOFF.limit_ns
+            and self._router.signals_new_route(sending.posted.destination)
+            and not self._can_arrive(sending.posted, now)
+        )
+        lost = replace(sending, lost=True, loss_code=event.code, awaits_route=awaits_route)
+        return self._retry_later(lost, now)
+
+    def _can_arrive(self, posted: PostedLetter, now: Instant) -> bool:
+        """Return whether a letter has a route that arrives before it expires."""
+        trip_ns = self._trip_ns(posted.destination, now)
+        return trip_ns is not None and now + trip_ns <= self.expires_at(posted)
 
     def on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward the lost and the sleeping letters whose routes have improved."""
@@ -303,9 +319,11 @@ class LetterOutbox:
             queued_bytes[node] += size
             if sending.posted.is_urgent:
                 urgent_bytes[node] += size
-            if sending.lost and not self._waits_for_contact(node, now):
+            has_first_route = sending.awaits_route and self._can_arrive(sending.posted, now)
+            if has_first_route or (sending.lost and not self._waits_for_contact(node, now)):
                 wake_at = min(sending.wake_at, now + self._pace.stretch(ROUTE_BACK_NS))
-                self._sending[letter] = replace(sending, wake_at=wake_at, lost=False)
+                woken = replace(sending, wake_at=wake_at, lost=False, awaits_route=False)
+                self._sending[letter] = woken
             elif now < sending.sleeps_until:
                 ahead_bytes = urgent_bytes if sending.posted.is_urgent else queued_bytes
                 self._shorten_sleep(sending, ahead_bytes[node], now)
@@ -336,6 +354,8 @@ class LetterOutbox:
     ) -> LetterInTransit:
         """Return a letter that wakes for the first review that may find its node in contact."""
         sleeps_until = now + max(0, (trip_ns or 0) - CONTACT_LEAD_NS)
+        if trip_ns is None and self._router.signals_new_route(sending.posted.destination):
+            sleeps_until += self._pace.stretch(UNROUTED_RETRY_NS)
         interval_ns = self._pace.stretch(REVIEW_NS)
         review_at = sleeps_until + interval_ns - (sleeps_until - sending.sent_at) % interval_ns
         wake_at = min(sending.receipt_due, review_at)
@@ -381,7 +401,9 @@ class LetterOutbox:
             # If only the date has passed, the clock has jumped and may yet be set right.
             if (until := max(ends_at, sending.awaited_until)) <= now:
                 return self._settle(sending, "expired")
-            self._sending[letter.id] = replace(sending, wake_at=until, lost=False, sleeps_until=0)
+            self._sending[letter.id] = replace(
+                sending, wake_at=until, lost=False, awaits_route=False, sleeps_until=0
+            )
             return []
         self._forget_packet(sending)
         packet = self._ids.next(now)
@@ -464,10 +486,12 @@ class LetterOutbox:
         )
 
     def _retry_later(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
-        """Schedule a letter's retransmission with exponential backoff."""
+        """Schedule a letter's retransmission with exponential backoff, unless it awaits a route."""
         self._forget_packet(sending)
-        backoff_ns = self._pace.stretch(RETRY_BACKOFF.delay_ns(sending.tries))
-        wake_at = min(now + backoff_ns, self._ends_at(sending.posted))
+        wait_ns = RETRY_BACKOFF.delay_ns(sending.tries)
+        if sending.awaits_route:
+            wait_ns = UNROUTED_RETRY_NS
+        wake_at = min(now + self._pace.stretch(wait_ns), self._ends_at(sending.posted))
         if sending.awaited_until:
             wake_at = max(wake_at, now)
         waiting = replace(sending, packet=None, wake_at=wake_at, receipt_due=0, sleeps_until=0)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import protocols
 from meshd.core import Effect, PayloadLost, PayloadOffered
-from meshd.network.letters.outbox import LETTER_PORT, PACKET_NONCE_BITS
+from meshd.network.letters.outbox import LETTER_PORT, PACKET_NONCE_BITS, ROUTING_CODES
 from meshd.routing.router import Router
 from meshd.routing.tolerances import TRANSFER
 from protocols.forward import PacketIds
@@ -29,9 +29,6 @@ RECEIPTS_MAX = 1_024
 
 The oldest is forgotten first. Its sender then retransmits the letter, as after a restart here.
 """
-
-_ROUTING_CODES = ("no-route", "expires-before-arrival", "unknown-node")
-"""The causes of a loss that a change of routes can remove."""
 
 
 class _Delivery(NamedTuple):
@@ -75,7 +72,7 @@ class ReceiptSender:
     def on_packet_lost(self, lost: PayloadLost) -> None:
         """Keep a receipt for the next change of routes, if its packet was lost for want of one."""
         delivery = self._sent.pop(lost.packet, None)
-        if delivery is not None and lost.code in _ROUTING_CODES:
+        if delivery is not None and lost.code in ROUTING_CODES:
             self._waiting[delivery] = None
             if len(self._waiting) > RECEIPTS_MAX:
                 self._waiting.popitem(last=False)
