@@ -140,7 +140,7 @@ class SimulatedMachine(ClientMachine):
             )
         if isinstance(loop := asyncio._get_running_loop(), ProgramLoop):
             return await loop.start_in_trio(partial(self.run_blocking, call))
-        await trio.lowlevel.checkpoint()
+        await trio.lowlevel.checkpoint_if_cancelled()
         return await self._shared.client_threads.run(call)
 
     def wait(self, task: Callable[[], Awaitable[T]]) -> T:
@@ -186,9 +186,9 @@ class SimulatedMachine(ClientMachine):
         # A task inherits its context, and with it the clock of the program that calls.
         Context().run(applications.nursery.start_soon, applications.serve, exchange, self._identity)
 
-    def call_soon(self, function: Callable[[], Any]) -> None:
-        """Call a function in the simulation's next step, since only its thread may touch trio."""
-        self._shared.world.call_after(0, function)
+    def call_after(self, delay_s: float, function: Callable[[], Any]) -> None:
+        """Call a function in a step of the simulation, since only its thread may touch trio."""
+        self._shared.world.call_after(round(delay_s * SECOND), function)
 
     def _is_in_simulation(self) -> bool:
         with suppress(RuntimeError):

@@ -10,6 +10,7 @@ from queue import SimpleQueue
 from typing import Any, TypeVar
 
 import outcome
+import trio
 
 from meshd.client.machine import CallCancelled
 
@@ -56,13 +57,20 @@ class LockstepThread:
         Context().run(self._thread.start)  # It is not a thread of the program's own.
 
     async def run(self, call: Callable[[], T]) -> outcome.Outcome[T]:
-        """Make a call in the thread, and await whatever it passes to `wait`."""
+        """Make a call in the thread, and await whatever it passes to `wait`.
+
+        A call that waits for nothing still lets other tasks run.
+        """
+        has_waited = False
         context = copy_context()
         context.run(CALLING_THREAD.set, self)
         try:
             self._to_thread.put(partial(context.run, call))
             while callable(message := self._to_task.get()):
+                has_waited = True
                 self._to_thread.put(await outcome.acapture(message))
+            if not has_waited:
+                await trio.lowlevel.cancel_shielded_checkpoint()
         except BaseException:  # Ctrl-C can end this task during the thread's turn.
             self._to_thread.put(None)
             raise

@@ -17,6 +17,7 @@ import trio
 
 from meshd.client.connection import CHUNK_BYTES
 from meshd.daemon.api.hang_ups import hang_up_probe
+from protocols.errors import MeshError
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -38,10 +39,10 @@ class HandlerLoop(Protocol):
         """Block while a trio function runs, and return its result."""
 
     def start_handler(self, exchange: DirectExchange) -> None:
-        """Start a task that calls the exchange's `serve`. This is called inside trio."""
+        """Start a task that calls the exchange's `serve`, or raise a `MeshError`."""
 
-    def call_soon(self, function: Callable[[], object]) -> None:
-        """Have trio's thread call a function, without waiting for it."""
+    def call_after(self, delay_s: float, function: Callable[[], object]) -> None:
+        """Have trio's thread call a function after a delay, without waiting for it."""
 
 
 class DirectConnection(HTTPConnection):
@@ -102,6 +103,10 @@ class DirectExchange(io.RawIOBase):
         self._timeout_s = timeout_s
         self._unread = bytearray()
         self._position = 0
+        self._is_on_its_way = False
+        """Whether the client waits for a request that has not reached the node yet."""
+        self._refusal: MeshError | None = None
+        """The error with which no handler could be started."""
         self._is_served = False
         """Whether a handler has been started and has not ended."""
         self._client = trio.lowlevel.ParkingLot()
@@ -110,14 +115,36 @@ class DirectExchange(io.RawIOBase):
     # --- the client's side ----------------------------------------------------------------------
 
     async def begin(self) -> None:
-        """Start the handler, and wait for the status of its response."""
-        await trio.sleep(REQUEST_S)
-        if not self.closed:  # The caller may have been interrupted.
-            self._loop.start_handler(self)
-            self._is_served = True
-            await self._wait_until(lambda: bool(self.status) or not self._is_served)
+        """Send the request, and wait for the status of its response.
+
+        A timer starts the handler, because each step of a program's task costs a context switch.
+        """
+        self._is_on_its_way = True
+        self._loop.call_after(REQUEST_S, self._arrive)
+        try:
+            await self._wait_until(self._is_answered, REQUEST_S)
+        finally:
+            self._is_on_its_way = False
+        if self._refusal:
+            raise self._refusal
         if not self.status:
             raise RemoteDisconnected("Remote end closed connection without response")
+
+    def _arrive(self) -> None:
+        if not self._is_on_its_way:  # The caller has been cancelled.
+            return
+        self._is_on_its_way = False
+        if not self.closed:  # The caller may have been interrupted.
+            try:
+                self._loop.start_handler(self)
+                self._is_served = True
+            except MeshError as error:
+                self._refusal = error
+        if not self._is_served:
+            self._client.unpark_all()
+
+    def _is_answered(self) -> bool:
+        return bool(self.status) or not (self._is_on_its_way or self._is_served)
 
     def readable(self) -> bool:
         return True
@@ -139,14 +166,14 @@ class DirectExchange(io.RawIOBase):
         was_open = not self.closed
         super().close()
         if was_open and self._is_served:
-            self._loop.call_soon(self._handler.unpark_all)
+            self._loop.call_after(0, self._handler.unpark_all)
 
     def _can_read(self) -> bool:
         return bool(self._unread) or self.is_complete or not self._is_served
 
-    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+    async def _wait_until(self, condition: Callable[[], bool], extra_s: float = 0) -> None:
         self._handler.unpark_all()  # The client has read everything, so there is room.
-        with trio.move_on_after(self._timeout_s):
+        with trio.move_on_after(self._timeout_s + extra_s):
             while not condition():
                 await self._client.park()
             return

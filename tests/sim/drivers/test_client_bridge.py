@@ -14,12 +14,21 @@ from meshd.client import AsyncMesh, Job, Limits, MeshError, NotFound
 from sim import Simulation
 from sim.drivers.programs import client_threads, direct_requests
 from sim.drivers.programs.client_bridge import SimulatedMachine
+from sim.drivers.programs.process_state import ProcessState
 from sim.scenario.errors import Unsupported
 
 pytestmark = pytest.mark.long
 
 PAIR = {"members": ["a", "b"], "cables": [{"between": ["a", "b"]}], "duration": "2h"}
 SLOW = Job(command=["true"], estimate_s=100, guardians=1)
+ASKING = """
+import trio
+
+async def ask(client):
+    for _ in range(100):
+        await client.heartbeat()
+    await trio.sleep_forever()
+"""
 
 
 @pytest.fixture
@@ -27,6 +36,17 @@ def pair() -> Iterator[Simulation]:
     with Simulation(PAIR, allow_commands=True) as simulation:
         simulation.run_for(5)
         yield simulation
+
+
+def test_a_request_costs_its_program_one_context_switch(pair, monkeypatch, tmp_path):
+    switches = []
+    enter = ProcessState.enter
+    monkeypatch.setattr(ProcessState, "enter", lambda state: switches.append(state) or enter(state))
+    (tmp_path / "asking.py").write_text(ASKING)
+    client = pair.client("a")
+    client.start_resident("ask", "asking:ask", on=["a"], files=["asking.py"], folder=tmp_path)
+    pair.run_for(30)
+    assert 100 <= len(switches) <= 120
 
 
 def test_the_environment_does_not_redirect_a_client(pair, monkeypatch, tmp_path, capsys):

@@ -26,6 +26,7 @@ class DirectMachine(ClientMachine):
     def __init__(self, app, nursery):
         self.app = app
         self.nursery = nursery
+        self.token = trio.lowlevel.current_trio_token()
 
     def connection(self, answer_s):
         return DirectConnection(self, answer_s)
@@ -36,8 +37,12 @@ class DirectMachine(ClientMachine):
     def start_handler(self, exchange):
         self.nursery.start_soon(exchange.serve, self.app)
 
-    def call_soon(self, function):
-        trio.from_thread.run_sync(function)
+    def call_after(self, delay_s, function):
+        async def call():
+            await trio.sleep(delay_s)
+            function()
+
+        self.token.run_sync_soon(trio.lowlevel.spawn_system_task, call)
 
 
 class HttpMachine(DirectMachine):
