@@ -45,6 +45,7 @@ from tests.bench import (
     quiet,
     releases,
     reruns,
+    resident_day,
     rollout,
     routes,
     sandbox,
@@ -93,6 +94,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "beacon-loss": beacon_loss.show,
     "episodes": episodes.show,
     "programs": programs.show,
+    "resident-day": resident_day.show,
     "full": full.show,
     "sockets": sockets.show,
     "transfers": transfers.show,
@@ -144,7 +146,7 @@ SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
-    *("transfer-cost", "command-memory"),
+    *("transfer-cost", "command-memory", "resident-day"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
