@@ -25,7 +25,6 @@ from packaging.requirements import InvalidRequirement, Requirement
 
 from meshd.client.machine import ClientMachine
 from meshd.daemon.access.programs import ProgramIdentity
-from meshd.host.dependencies.resolve import check_requirements
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.drivers.programs.application_world import WorldApplications
@@ -116,7 +115,7 @@ class SimulatedMachine(ClientMachine):
         )
 
     def has_installed(self, requirements: Iterable[str]) -> bool:
-        for requirement in check_requirements(requirements):
+        for requirement in requirements:
             if not _is_installed(requirement):
                 raise Unsupported(
                     f"simulated nodes install nothing, and {requirement!r} is not installed beside "

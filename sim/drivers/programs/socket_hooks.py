@@ -65,7 +65,8 @@ def install_socket_hooks(changes: Replacements) -> None:
     changes.replace(socket.socket, "sendall", _send_all, calling_run)
     changes.replace(ssl.SSLSocket, "do_handshake", _shake_hands, calling_run)
     changes.replace(select, "select", _select, _worker_run)
-    for kind in {selectors.DefaultSelector, selectors.PollSelector, selectors.SelectSelector}:
+    kinds = (selectors.DefaultSelector, selectors.PollSelector, selectors.SelectSelector)
+    for kind in dict.fromkeys(kinds):  # The default may be one of the others.
         changes.replace(kind, "select", _select_registered, _worker_run)
 
 
