@@ -68,6 +68,7 @@ FINDINGS = {
     "job-awaits-a-destroyed-maker": "A job keeps its blobs while it waits for lost outputs.",
     "damaged-proven-version": "A rollback gets a damaged file back from another node.",
     "only-copy-of-an-update-is-damaged": "An origin keeps asking for a file that no node has.",
+    "taken-over-node-loses-its-disk": "An old origin remembers a takeover that the node forgets.",
 }
 """The name of each stored scenario, and what it shows."""
 

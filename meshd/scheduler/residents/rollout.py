@@ -253,6 +253,8 @@ class Rollout:
     def on_report(self, member: NodeRow, report: ResidentReport) -> None:
         """Record a node's report, and release the held nodes once all canaries have proven."""
         row = self.row
+        if member.is_taken_over and report.state == ResidentState.MISSING:
+            return  # The node has lost its disk, and its new origin will send the program again.
         member.report = report
         if report.state == ResidentState.TAKEN_OVER:
             member.owes_removal &= report.stamp < row.removed_at
