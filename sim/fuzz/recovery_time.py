@@ -31,6 +31,8 @@ from sim.scenario.actions import (
     Destroy,
     Falsify,
     Remove,
+    RestoreBackup,
+    Retry,
     Revoke,
     Rollback,
     Serve,
@@ -115,9 +117,14 @@ def _penalty_s(scenario: Scenario) -> float:
 
 
 def _tombstone_s(scenario: Scenario) -> float:
-    """Return the time for which a sink may ignore a removed job that a rollback has revived."""
+    """Return the time for which a sink may ignore a removed job that an older disk has revived.
+
+    A rollback revives it by itself, and a restored node when its user retries the job.
+    """
     removals = [parse_duration(each.at) for each in scenario.timeline if isinstance(each, Remove)]
-    rollbacks = (each for each in scenario.timeline if isinstance(each, Rollback))
+    has_retry = any(isinstance(each, Retry) for each in scenario.timeline)
+    reviving = (Rollback, RestoreBackup) if has_retry else Rollback
+    rollbacks = (each for each in scenario.timeline if isinstance(each, reviving))
     may_revive = any(at <= parse_duration(each.at) for each in rollbacks for at in removals)
     return LATE_NS / SECOND if may_revive else 0
 

@@ -121,6 +121,8 @@ class _Job:
             must_know = read.begin > first.end and (read.final or read.node == first.node)
             if read.value.status == status or not (must_know or read.value.status in ENDS):
                 continue
+            if self._is_number_reused(first, read):
+                continue
             is_restored = self._was_rolled_back(submit, first, read)
             if waive("restored-job", is_restored):
                 continue
@@ -128,6 +130,27 @@ class _Job:
                 what = f"job {self.name} was {status}, but {read.node} says {read.value.status}"
                 yield anomaly(STOP_IS_FINAL, what, first, read)
                 return
+
+    def _is_number_reused(
+        self, end: Operation[ReadJob | CancelJob], read: Operation[ReadJob]
+    ) -> bool:
+        """Return whether a read may show a later attempt than the one that has ended.
+
+        After a removal no node knows the attempts of a job. A node whose backup is older than one
+        of them then gives its number to the next retry.
+        """
+        removals = [
+            each
+            for each in self.operations.ok(RemoveJob)
+            if each.value.job == self.name and each.end > end.end
+        ]
+        return any(
+            retry.node in self.operations.struck(["restore-backup"], removal.end, retry.begin)
+            for removal in removals
+            for retry in self.submits
+            if retry.type != "fail" and retry.value.attempt == read.value.attempt
+            if retry.begin < read.end
+        )
 
     def _was_rolled_back(
         self, submit: Operation[StartJob], *reports: Operation[ReadJob | CancelJob]

@@ -25,7 +25,7 @@ from meshd.scheduler.jobs.coordinator.lifecycle import JobState
 from meshd.scheduler.jobs.coordinator.store import shard_key
 from meshd.scheduler.jobs.holder.shard_runner import Lease
 from meshd.scheduler.jobs.identity import JOB_EXISTS
-from meshd.scheduler.jobs.job_ids import is_task
+from meshd.scheduler.jobs.job_ids import is_task, parse_id
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
     RESULT_ROW,
@@ -38,7 +38,7 @@ from meshd.scheduler.jobs.states import (
 )
 from protocols.job import Input
 from protocols.types import Cid, JobId, NodeId
-from sim.engine.disk_loss import DiskLoss
+from sim.engine.disk_loss import DiskLoss, jobs_in
 from sim.engine.host import Host
 from sim.invariants.changes import Work
 from sim.invariants.invariant import Invariant, Step, require
@@ -145,7 +145,11 @@ class JobDurability(Invariant):
         self._restored.update((host.index, job) for job in loss.stale_jobs)
         turns = (key for key in self._offered_at if loss.repeats_turn(key[1]))
         self._restored.update(key[:2] for key in turns if key[0] == host.index)
-        forgotten = loss.jobs - loss.stale_jobs
+        offered = {job for index, job, _ in self._offered_at if index == host.index}
+        # A retry that was removed before the restore has no rows that the disk could lose.
+        kept = jobs_in(host.rows)
+        removed_retries = {job for job in offered - kept if parse_id(job).first in kept}
+        forgotten = (loss.jobs | removed_retries) - loss.stale_jobs
         for key in [k for k in self._offered_at if k[0] == host.index and k[1] in forgotten]:
             del self._offered_at[key]
 

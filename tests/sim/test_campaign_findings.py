@@ -69,6 +69,7 @@ FINDINGS = {
     "damaged-proven-version": "A rollback gets a damaged file back from another node.",
     "only-copy-of-an-update-is-damaged": "An origin keeps asking for a file that no node has.",
     "taken-over-node-loses-its-disk": "An old origin remembers a takeover that the node forgets.",
+    "retry-removed-before-a-restore": "A restored job may use a removed retry's number again.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -13,7 +13,16 @@ from sim.fuzz.seed_run import run_scenario, run_seed
 from sim.invariants import overtime
 from sim.invariants.invariant import require
 from sim.invariants.overtime import IN_OVERTIME
-from sim.scenario.actions import Destroy, Falsify, Remove, Rollback, Standing, Submit
+from sim.scenario.actions import (
+    Destroy,
+    Falsify,
+    Remove,
+    RestoreBackup,
+    Retry,
+    Rollback,
+    Standing,
+    Submit,
+)
 from sim.scenario.files import parse_scenario, to_toml
 from sim.scenario.schema import Cable, ContactWindow, Hardware, Liveness, NodeRules, Scenario
 from tests.stored_scenarios import REGRESSIONS, StoredScenario, violation_in
@@ -72,6 +81,9 @@ def test_a_job_that_a_rollback_revives_may_wait_for_the_tombstone_at_its_sink():
     assert added_s(removal, rollback) == 10 * 60
     assert added_s(replace(removal, at="9s"), rollback) == 0
     assert added_s(removal) == added_s(rollback) == 0
+    restore = RestoreBackup(nodes=("a",), at="8s")
+    retry = Retry(job=JOB.name, at="9s")
+    assert added_s(removal, restore, retry) - added_s(removal, restore) == 10 * 60
 
 
 @pytest.mark.long

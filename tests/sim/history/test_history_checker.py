@@ -20,6 +20,7 @@ from sim.history.entries import (
     ReadResults,
     ReadStream,
     ReceiveLetter,
+    RemoveJob,
     StartJob,
     StartModel,
     UseModel,
@@ -215,6 +216,16 @@ def test_a_lost_majority_may_hide_an_end_but_never_change_it():
     lost = (SUBMIT, ("a", CancelJob("j")), fault("wipe", "a"), fault("wipe", "c"))
     assert broken(*lost, ("b", RUNNING, "final")) == []
     assert broken(*lost, ("b", COMPLETED, "final")) == [STOP_IS_FINAL]
+
+
+def test_a_restored_node_may_reuse_the_number_of_a_removed_attempt():
+    cancelled = (SUBMIT, ("a", CancelJob("j")))
+    removal = ("a", RemoveJob("j"))
+    restore = fault("restore-backup", "a")
+    again = (SUBMIT, ("b", RUNNING, "final"))
+    assert broken(*cancelled, removal, restore, *again) == []
+    assert STOP_IS_FINAL in broken(*cancelled, restore, *again)
+    assert STOP_IS_FINAL in broken(*cancelled, removal, restore, again[1])
 
 
 def test_a_guardian_may_learn_of_a_cancellation_late():
