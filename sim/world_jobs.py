@@ -27,6 +27,7 @@ from protocols.types import (
 from sim.engine.host import Host
 from sim.engine.repeated_bytes import Content
 from sim.engine.simulator import Simulator
+from sim.outcomes.failing_services import failing_service_warnings
 from sim.outcomes.job_answers import StartWatcher, submission_of, with_prediction
 from sim.outcomes.recorder import (
     JobLog,
@@ -170,6 +171,9 @@ class WorldJobs:
                 log.expected[len(log.steps)] = booking.arrives_at
         if log is not None and effect.what == "started" and (view := scheduler.find(effect.job)):
             log.shards = view.size
+        if log is None:  # The job may be the turn of a service.
+            for warning in failing_service_warnings(host.node):
+                recorder.warn(warning)
         recorder.record_report(log, effect, self._world.now)
         return True
 

@@ -175,8 +175,9 @@ def test_a_folder_that_lacks_calls_refuses_to_repeat_the_run(tmp_path, monkeypat
     with Simulation(PAIR) as mesh:
         for length in lengths:
             mesh.run_for(length)
-        assert "cannot repeat" in mesh.warnings[-1]
+        assert mesh.warnings == ()
         mesh.save(tmp_path, report=False)
+    assert "cannot repeat" in read_record(tmp_path).warnings[-1]
     with pytest.raises(ScenarioError, match="cannot be repeated"):
         hash_of_run(tmp_path / "repeat.toml")
 

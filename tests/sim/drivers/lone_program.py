@@ -9,6 +9,6 @@ def run(program, *arguments, seed=1, warning=None, **options):
     """Return a program's result on `a` and its simulated seconds, and check the run's warnings."""
     with Simulation(PAIR, seed) as mesh:
         result = mesh.spawn("a", program, *arguments, **options).wait()["a"]
-        warnings = [each for each in mesh.warnings if "`spawn`" not in each or ".py:" in each]
+        warnings = mesh.warnings
         assert [warning in each for each in warnings] == [True] if warning else not warnings
         return result, round(mesh.now_s, 2)
