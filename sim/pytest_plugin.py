@@ -47,6 +47,7 @@ import pytest
 
 from protocols.errors import MeshError
 from sim.drivers.clocks import SimClock
+from sim.pytest_support.failures import failure_message, first_error, plot_command, rerun_command
 from sim.pytest_support.journal import MeshJournal, MeshJournalEntry
 from sim.pytest_support.reruns import (
     ITEM_RUN,
@@ -60,6 +61,7 @@ from sim.pytest_support.reruns import (
 from sim.scenario.errors import Unsupported, UnsupportedWait
 
 if TYPE_CHECKING:
+    from sim.pytest_support.journaled_simulation import JournaledSimulation
     from sim.simulation import Simulation
 
 SEEDS_MAX = 100_000
@@ -80,7 +82,7 @@ class MeshFactory:
         self._journal = MeshJournal(folder / "journal")
         self._journal.path.touch()
         self._folder = folder
-        self._meshes: list[Simulation] = []
+        self._meshes: list[JournaledSimulation] = []
         self._reported_claims: Counter[str] = Counter()
         self._reported_warnings: set[str] = set()
         self._has_failed = False
@@ -106,11 +108,14 @@ class MeshFactory:
         if "driver" not in options and self.driver == "heap":
             for key in ("logs", "processes", "speed"):
                 options.pop(key, None)
+        number = len(self._meshes) + 1
+        folder = self._folder / str(number)
         if options.setdefault("driver", self.driver) == "real":
-            options.setdefault("logs", self._folder / str(len(self._meshes) + 1))
+            options.setdefault("logs", folder)
+            folder = self._folder / f"{number}-run"
         options.update(scenario=scenario, seed=self.seed if seed is None else seed)
-        label = f"mesh {len(self._meshes) + 1}"
-        mesh = JournaledSimulation(self._journal, label, self._run.omitted, **options)
+        label = f"mesh {number}"
+        mesh = JournaledSimulation(self._journal, label, folder, self._run.omitted, **options)
         self._meshes.append(mesh)
         self._warn(mesh.warnings)
         return mesh
@@ -139,22 +144,22 @@ class MeshFactory:
         texts += [entry.value for entry in self._entries() if entry.kind == "claim"]
         return Counter(f"false claim: {text}" for text in texts)
 
-    def on_failure(self, report: pytest.TestReport, cause: tuple[object, ...]) -> None:
-        """Add the seed, logs, faults and false claims to a failure's report, and keep the logs.
-
-        Args:
-            cause: The type and the place of the exception.
-        """
+    def on_failure(
+        self, item: pytest.Item, call: pytest.CallInfo[None], report: pytest.TestReport
+    ) -> None:
+        """Save the runs, and add their folders, seed, faults and false claims to the report."""
         self._reported_claims = self._false_claims()
         claims = list(self._reported_claims)
-        self._run.failure = self._run.failure or (report.when, *cause, *claims[:1])
+        self._run.failure = self._run.failure or (report.when, *_cause(call), *claims[:1])
         if self._run.omitted:  # Nobody reads the reports of the shrinker's trials.
             return
         self._has_failed = True
+        command = rerun_command(item, self.driver, self.seed)
+        failure = (item.nodeid, self.seed, failure_message(item, call, report), command)
         lines = [
             f"mesh {number}: {self._run.options}; "
             + ("" if mesh.seed == self.seed else f"its own seed is {mesh.seed}; ")
-            + _keep_logs(mesh, self._folder / str(number))
+            + _save_run(mesh, failure)
             for number, mesh in enumerate(self._meshes, 1)
         ]
         if not lines:
@@ -175,17 +180,19 @@ class MeshFactory:
         self._warn(entry.value for entry in self._run.entries if entry.kind == "warning")
 
 
-def _keep_logs(mesh: Simulation, folder: Path) -> str:
-    """Say where the logs of a mesh are. Simulated nodes have none, so their run is saved."""
+def _save_run(mesh: JournaledSimulation, failure: tuple[str, int, str, str]) -> str:
+    """Save the run of a failed test, and say where its files are and how to draw it."""
     from sim.report.program_log_file import PROGRAM_LOG_FILE  # It imports much of the simulator.
 
+    lines = [f"the logs are in {mesh.logs}"] if mesh.logs else []
     try:
-        kept = mesh.logs or mesh.save(folder, report=False)
+        folder = mesh.save_failure(*failure)
     except (MeshError, OSError) as error:
-        return f"the run is not saved: {error}"
-    text = f"the logs are in {kept}" if mesh.logs else f"the run is saved in {kept}"
-    log = kept / PROGRAM_LOG_FILE
-    return f"{text}\nthe log of its programs is {log}" if log.exists() else text
+        return "\n".join([*lines, f"the run is not saved: {error}"])
+    lines.append(f"the run is saved in {folder}")
+    if (folder / PROGRAM_LOG_FILE).exists():
+        lines.append(f"the log of its programs is {folder / PROGRAM_LOG_FILE}")
+    return "\n".join([*lines, "to draw the run with this failure:", f"    {plot_command(folder)}"])
 
 
 _FACTORY = pytest.StashKey[MeshFactory]()
@@ -332,7 +339,7 @@ def pytest_runtest_makereport(
     report = yield
     if _FACTORY in item.stash:
         if report.failed:
-            item.stash[_FACTORY].on_failure(report, _cause(call))
+            item.stash[_FACTORY].on_failure(item, call, report)
         if isinstance(report.longrepr, tuple):  # A skip should name the test, not this plugin.
             report.longrepr = (str(item.path), (item.location[1] or 0) + 1, report.longrepr[2])
         if report.when == "teardown":
@@ -344,9 +351,7 @@ def _cause(call: pytest.CallInfo[None]) -> tuple[object, ...]:
     """Return the type and the line of an exception. Its message may vary with the faults."""
     if call.excinfo is None:
         return ()
-    error = call.excinfo.value
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
+    error = first_error(call.excinfo.value)
     frames = [(frame.f_code, line) for frame, line in walk_tb(error.__traceback__)]
     # Helpers such as `pytest.fail` raise at one line for all their callers.
     shown = [each for each in frames if "__tracebackhide__" not in each[0].co_varnames]
@@ -366,8 +371,8 @@ def make_mesh(
     """Return a function that makes a `Simulation` from a scenario, and takes its arguments.
 
     A false `claim` fails the test, and a call that the driver does not support skips it. A failed
-    test shows its seed and its random faults, and keeps its logs. Everything else is removed when
-    the test ends.
+    test shows its seed, its random faults and the command that draws its run, and keeps its logs.
+    Everything else is removed when the test ends.
     """
     options = request.config.option
     run = request.node.stash.get(ITEM_RUN, None)

@@ -93,8 +93,13 @@ def verdict(met: bool, yes: str, no: str) -> Markup:
 
 
 def notice(kind: Literal["failed", "warned"], title: str, items: Iterable[str]) -> str:
-    """Return HTML for a framed box with a title and a list, which is meant to be seen first."""
-    listed = "".join(f"<li>{escape(item)}</li>" for item in items)
+    """Return HTML for a framed box with a title and a list, which is meant to be seen first.
+
+    Items are escaped unless they are of type `Markup`.
+    """
+    listed = "".join(
+        f"<li>{item if isinstance(item, Markup) else escape(item)}</li>" for item in items
+    )
     body = f"<h2>{escape(title)}</h2><ul>{listed}</ul>"
     return f'<div class="notice {kind}" role="alert">{body}</div>'
 

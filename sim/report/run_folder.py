@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from meshd.base.distribution import installed_version
@@ -101,6 +101,27 @@ AS_WRITTEN = "as-written"
 """Folder name and column label for the setting that has no `--set` overrides."""
 
 
+class FailedTest(msgspec.Struct, frozen=True):
+    """A failure of the pytest test that has made a run."""
+
+    name: str
+    """The test's node id, such as `test_shop.py::test_orders[seed9]`."""
+    seed: int
+    """The test's seed. A mesh to which the test gives a seed has that one instead."""
+    at_s: float
+    """The run's mission time at the failure, in seconds since its start."""
+    message: str
+    """The line at which the test has failed, and the assertion or other exception."""
+    command: str
+    """The shell command that runs the test again."""
+
+    @property
+    def summary(self) -> str:
+        """The failure without its message, as the run's broken checks list it."""
+        after = f"{round(self.at_s, 3):,.12g} s of mission time"
+        return f"{self.name} failed with seed {self.seed}, after {after}"
+
+
 class RunRecord(RunResult, frozen=True, kw_only=True):
     """The contents of `result.json`: a run's result, and everything needed to repeat the run."""
 
@@ -118,6 +139,8 @@ class RunRecord(RunResult, frozen=True, kw_only=True):
     versions: dict[str, str]
     asked: Scenario
     """The scenario as it was run, with all overrides applied."""
+    failed_tests: tuple[FailedTest, ...] | UnsetType = UNSET
+    """The failures of the test that has made the run. Subtests can cause several."""
 
 
 class FinishedRun(NamedTuple):
@@ -139,6 +162,7 @@ class FinishedRun(NamedTuple):
     """The temporary folder that holds the emulator's packet captures, if it made any."""
     logs: Path | None = None
     """The folder that holds the logs of the real driver's daemons."""
+    failed_tests: tuple[FailedTest, ...] = ()
 
     @property
     def record(self) -> RunRecord:
@@ -152,6 +176,7 @@ class FinishedRun(NamedTuple):
             command=command_of(self.document, self.changes, self.result.driver, self.result.seed),
             versions=versions(),
             asked=self.document.scenario,
+            failed_tests=self.failed_tests or UNSET,
         )
 
 

@@ -396,6 +396,8 @@ def _repeat(record: RunRecord) -> str:
     how = f"<pre>{escape(record.command)}</pre>{html.paragraph(same)}"
     if warning := repeat_warning(record):
         how = html.paragraph(warning)
+    if record.failed_tests:
+        how = f"<pre>{escape(record.failed_tests[0].command)}</pre>"
     return how + html.table(("", ""), rows) + html.paragraph(files)
 
 

@@ -12,9 +12,10 @@ from math import isfinite, isnan, nan
 from msgspec.structs import replace
 
 from sim.outcomes.flows import BEHIND_COUNTER
+from sim.outcomes.outcome import UNREPEATABLE
 from sim.outcomes.result import claim_rows, lateness_warning, summarize_run
 from sim.report import html
-from sim.report.run_folder import RunRecord, SavedRun
+from sim.report.run_folder import FailedTest, RunRecord, SavedRun
 from sim.report.units import format_number, unit_of
 from sim.scenario.schema import Expectation
 
@@ -68,6 +69,8 @@ def corrections_html(stored: RunRecord, record: RunRecord) -> str:
 
 def verdict_text(record: RunRecord) -> str:
     """Return the verdict on a run in a few words, with a mark that does not depend on colour."""
+    if record.failed_tests:
+        return "✗ Test failed"
     if record.metrics.get(BEHIND_COUNTER):
         return "✗ Not valid"
     if record.incomplete:
@@ -84,11 +87,16 @@ def verdict_html(stored: RunRecord, record: RunRecord) -> str:
         stored: The record as the run's folder has it.
         record: The result of `recomputed`.
     """
-    failures = [_failure(record, each) for each in record.expectations if not each.met]
-    failures += [f"broken: {claim}" for claim in record.broken]
+    tests = record.failed_tests or ()
+    failures: list[str] = [_failed_test(each) for each in tests]
+    failures += [_failure(record, each) for each in record.expectations if not each.met]
+    listed = {each.summary for each in tests}
+    failures += [f"broken: {claim}" for claim in record.broken if claim not in listed]
     if len(failures) > FAILURES_MAX:
         failures[FAILURES_MAX:] = [f"and {len(failures) - FAILURES_MAX:,} more, listed below"]
-    warnings = [*record.warnings, *filter(None, [lateness_warning(record)])]
+    # The section "Run it again" says why the folder cannot repeat the run.
+    warnings = [each for each in record.warnings if not each.startswith(UNREPEATABLE)]
+    warnings += filter(None, [lateness_warning(record)])
     if record.asked.expect and not record.expectations:
         warnings.append("the run ended early, so its expectations were not evaluated")
     if _changed(stored, record):
@@ -101,6 +109,10 @@ def verdict_html(stored: RunRecord, record: RunRecord) -> str:
     else:
         verdict = f'<p class="verdict">{text}: the run records no expectation and no claim.</p>'
     return verdict + (html.notice("warned", "⚠ Warnings", warnings) if warnings else "")
+
+
+def _failed_test(test: FailedTest) -> html.Markup:
+    return html.Markup(f"{escape(test.summary)}<pre>{escape(test.message)}</pre>")
 
 
 def _recomputation_warning(stored: RunRecord, record: RunRecord) -> str:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import subprocess
 import sys
+from html import unescape
 from pathlib import Path
 from textwrap import dedent
 from types import SimpleNamespace
@@ -14,8 +16,10 @@ import psutil
 import pytest
 
 import sim.pytest_plugin
+from sim.pytest_support.failures import MESSAGE_MAX
 from sim.pytest_support.journal import MeshJournalEntry
 from sim.pytest_support.reruns import RERUNS_MAX, ItemRun, shrink_faults
+from sim.report.run_folder import read_record
 
 pytestmark = pytest.mark.long
 
@@ -172,6 +176,25 @@ def test_last(make_mesh, key):
 """
 """A user's tests, with many faults, a fault that does nothing, and a fixture of session scope."""
 
+FAILURES = """
+def test_markup(make_mesh):
+    mesh = make_mesh(LAB)
+    mesh.claim(True, "all is well")
+    mesh.finish()
+    assert "<script>" == "</pre>"
+
+async def test_in_a_block(make_mesh):
+    async with trio.open_nursery():
+        with make_mesh(LAB) as mesh:
+            mesh.run_for(2.5)
+            raise ValueError("x" * 10_000)
+
+def test_closed(make_mesh):
+    make_mesh(LAB).close()
+    assert False
+"""
+"""A user's tests that fail after a run that has passed, in a `with` block, and after `close`."""
+
 CONFTEST = {"conftest.py": 'pytest_plugins = ["sim.pytest_plugin"]'}
 
 
@@ -218,6 +241,32 @@ def test_one_file_has_the_same_verdicts_under_both_drivers(tmp_path: Path, drive
     pids = set(map(int, (tmp_path / "pids").read_text().split()))
     left = [each for each in psutil.process_iter(["status"]) if each.pid in pids]
     assert all(each.info["status"] == psutil.STATUS_ZOMBIE for each in left)
+
+
+def test_a_failed_test_names_the_command_that_draws_its_failure(tmp_path: Path):
+    project = tmp_path / "my project"
+    project.mkdir()
+    files = {**CONFTEST, "test_mine.py": OPENING + FAILURES}
+    said = run_pytest(project, files, "--color=yes", "--mesh-seed=7", "--mesh-seeds=1")
+    assert "the run is not saved: the mesh was closed before the failure" in said, said
+    first, second = re.findall(r"to draw the run with this failure:\n(.*)", said)
+
+    drawn = subprocess.run(first, shell=True, capture_output=True, text=True, check=True)
+    page = Path(drawn.stdout.strip()).read_text(encoding="utf-8")
+    top = page[page.index("<body>") : page.index("<section>")]
+    assert "<title>✗ Test failed" in page
+    assert "test_mine.py::test_markup[seed7] failed with seed 7, after 60 s of mission" in top
+    assert "AssertionError: assert '<script>' == '</pre>'" in unescape(top)
+    assert 'test_mine.py:11: assert "<script>" == "</pre>"' in unescape(top)
+    assert not any(text in top for text in ("<script>", "x1b", "As expected", "Warnings"))
+    rerun = "pytest 'test_mine.py::test_markup[seed7]' --mesh-seed 7 --mesh-seeds 1"
+    assert f"<pre>{rerun}</pre>" in unescape(page)
+    assert not read_record(Path(shlex.split(first)[-1])).met
+
+    (failure,) = read_record(Path(shlex.split(second)[-1])).failed_tests
+    assert failure.at_s == 2.5
+    assert "ValueError: xxx" in failure.message
+    assert failure.message[MESSAGE_MAX:] == " [...]"
 
 
 def test_the_options_of_real_daemons_do_not_skip_a_simulated_test(tmp_path: Path):
