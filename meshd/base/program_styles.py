@@ -19,6 +19,12 @@ Style: TypeAlias = Literal["asyncio", "trio", "plain"]
 OBJECTS_MAX = 10_000
 """Maximum number of functions, classes and values that are searched for the use of a library."""
 
+IMPORT_DEPTH_MAX = 3
+"""Maximum length of a chain of imports that is followed from a program to an event loop."""
+
+_EVENT_LOOPS = frozenset({"asyncio", "trio", "anyio"})
+"""The packages whose use shows the event loop that some code needs."""
+
 
 def is_async(program: object) -> bool:
     """Return whether calling a function or another object gives a coroutine."""
@@ -32,13 +38,16 @@ def style_of(program: object, arguments: Iterable[object] = ()) -> Style:
     """Return how to run a program.
 
     The names in its code decide, with those of the user's code that it refers to. If they show no
-    library, the imports of its module decide. In case of doubt the answer is trio.
+    library, the imports of its module decide, and then those of the libraries that it uses. In case
+    of doubt the answer is trio.
     """
     if not is_async(program):
         return "plain"
-    names = _names_reached_from([*arguments, program])
-    if not names & {"asyncio", "trio", "anyio"}:
+    names, modules = _reached_from([*arguments, program])
+    if not names & _EVENT_LOOPS:
         names = set(map(_package_of, getattr(program, "__globals__", {}).values()))
+    if not names & _EVENT_LOOPS:
+        names = _event_loops_behind(modules - {_module_of(program)})
     return "asyncio" if "asyncio" in names and "trio" not in names else "trio"
 
 
@@ -73,8 +82,31 @@ def _library_folders() -> tuple[str, ...]:
     return ("<frozen", *map(sysconfig.get_path, ("stdlib", "purelib", "platlib")))
 
 
-def _names_reached_from(pending: list[object]) -> set[str]:
-    """Return the names in the user's code that some objects lead to, and their values' packages."""
+def _event_loops_behind(modules: set[str]) -> set[str]:
+    """Return the event loops that some modules import, or else the nearest ones behind them."""
+    ignored = {*sys.stdlib_module_names, "meshd", "protocols", "sim"}
+    seen: set[str] = set()
+    for _ in range(IMPORT_DEPTH_MAX):
+        libraries = {name for name in modules - seen if name.partition(".")[0] not in ignored}
+        seen |= libraries
+        modules = {
+            _module_of(value)
+            for name in libraries
+            for value in tuple(getattr(sys.modules.get(name), "__dict__", {}).values())
+            # A lazy proxy may do anything when it is asked for its class.
+            if type(value) in (ModuleType, FunctionType) or issubclass(type(value), type)
+        }
+        if found := {name.partition(".")[0].removeprefix("_") for name in modules} & _EVENT_LOOPS:
+            return found
+    return set()
+
+
+def _reached_from(pending: list[object]) -> tuple[set[str], set[str]]:
+    """Follow the user's code from some objects.
+
+    Returns:
+        The names in that code with the packages of their values, and the modules of those values.
+    """
     own_package = _package_of(pending[-1])  # The program itself may be installed.
     names: set[str] = set()
     seen: dict[int, object] = {}
@@ -92,7 +124,7 @@ def _names_reached_from(pending: list[object]) -> set[str]:
             used = set(_names_in(value.__code__))
             names |= used
             pending += _globals_of(value, used)
-    return names
+    return names, set(map(_module_of, seen.values()))
 
 
 def _parts_of(value: object, *, is_own: bool) -> Iterator[object]:

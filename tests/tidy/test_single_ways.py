@@ -21,6 +21,7 @@ OWN_TEXTS = (
     "meshd/examples/file_types.py",
     "meshd/host/workers/environments.py",
     "sim/cli/emulate.py",
+    "sim/drivers/programs/sent_modules.py",
     "sim/emulator/namespaces.py",
     "sim/emulator/programs_readiness.py",
     "sim/report/html.py",

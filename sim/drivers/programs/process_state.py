@@ -8,27 +8,26 @@ from __future__ import annotations
 
 import logging
 import os
-import pkgutil
 import sys
-from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Mapping, MutableMapping
 from contextlib import suppress
 from pathlib import Path
-from types import ModuleType
 from typing import Any, TextIO, TypeVar
 
-from meshd.base.program_styles import is_users_code
+from meshd.base.resident_variables import LIBRARY_VARIABLE
+from sim.drivers.programs.sent_modules import RequiredLibraries, SentModules
 
 T = TypeVar("T")
 
-_SHARED_MODULES = {*sys.stdlib_module_names, "__main__", "meshd", "protocols", "sim", "trio"}
-"""The modules that no file of a program hides, because the code that runs it needs them."""
+_NEVER_INHERITED = ("PYTHONPATH", LIBRARY_VARIABLE)
+"""The test's variables that a program does not see, because they would change the code it runs."""
 
 
 class ProcessState:
     """A program's working directory, which is the process's between `enter` and `leave`."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self._directory = str(directory)
         self._is_entered = False
 
     def enter(self) -> None:
@@ -45,56 +44,86 @@ class ProcessState:
         """Swap the saved state with that of the process."""
         wanted = self._directory
         with suppress(OSError):  # Either folder may have been deleted.
-            self._directory = Path.cwd()
+            self._directory = os.getcwd()  # noqa: PTH109 - a `Path` would be a third of a switch
         with suppress(OSError):
             os.chdir(wanted)
 
 
 class FreshProcess(ProcessState):
-    """The state of a program that also has its own variables, and its directory's modules.
+    """The state of a program that also has its own variables, arguments, modules and root logger.
 
     Args:
         redirect: Returns the program's replacement for standard output or error.
+        required: The libraries that the program may import, even from the developer's folders.
     """
 
     def __init__(
-        self, directory: Path, variables: Mapping[str, str], redirect: Callable[[TextIO], Any]
+        self,
+        directory: Path,
+        variables: Mapping[str, str],
+        redirect: Callable[[TextIO], Any],
+        required: RequiredLibraries,
     ) -> None:
         super().__init__(directory)
-        self._code = directory
-        self._variables: dict[str, str | None] = dict(variables)
-        self._streams = {"stdout": redirect(sys.stdout), "stderr": redirect(sys.stderr)}
-        self._path = [str(directory)]
-        sent = set(_module_names(directory))
-        hidden = set(sent)
-        for entry in (str(Path(each).absolute()) for each in sys.path):
-            is_users = is_users_code("", entry) and not entry.endswith("-packages")
-            found = {each.name for each in pkgutil.iter_modules([entry] if is_users else [])}
-            if found & sent:  # A file that the user forgot to send must be missing, as on a daemon.
-                hidden |= found
-            else:
-                self._path.append(entry)
-        hidden |= {name for name in list(sys.modules) if name.partition(".")[0] in hidden}
-        self._modules: dict[str, ModuleType | None] = {
-            name: None for name in sorted(hidden) if name.partition(".")[0] not in _SHARED_MODULES
+        self._variables: dict[str, str | None] = {**dict.fromkeys(_NEVER_INHERITED), **variables}
+        self._system: dict[str, Any] = {
+            "stdout": redirect(sys.stdout),
+            "stderr": redirect(sys.stderr),
+            "argv": ["-c"],  # A daemon starts a function with `python -c`.
         }
+        self._modules = SentModules(directory, variables.get("PYTHONPATH", ""), required)
+        self._root_logger = _RootLogger()
 
     def close(self) -> None:
-        """Leave for good, and drop the program's globals, which closes the files among them."""
+        """Leave for good, and close the files of the program's globals and of its root logger."""
         self.leave()
-        for module in filter(None, self._modules.values()):
-            if str(vars(module).get("__file__")).startswith(str(self._code)):
-                vars(module).clear()
-        for entry in list(sys.path_importer_cache):
-            if str(entry).startswith(str(self._code)):
-                del sys.path_importer_cache[entry]
+        self._root_logger.close_handlers()
+        self._modules.close()
 
     def _exchange(self) -> None:
         super()._exchange()
-        sys.path, self._path = self._path, sys.path
-        _exchange_items(vars(sys), self._streams)
-        _exchange_items(sys.modules, self._modules)
+        _exchange_items(vars(sys), self._system)
         _exchange_items(os.environ, self._variables)
+        self._root_logger.exchange()
+        if self._is_entered:
+            self._modules.enter()
+        else:
+            self._modules.leave()
+
+
+class _RootLogger(logging.Handler):
+    """The settings of the root logger that are not in force: the program's, or else the test's.
+
+    During a step it is also the handler that passes the program's records to the test's handlers,
+    such as pytest's. It sits above the root logger, where it does not disable `basicConfig`, and
+    its own level is then that of the test's root logger.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(logging.INFO)
+        self._handlers: list[logging.Handler] = []
+        self._parent: logging.Logger | None = logging.Logger("test")
+        self._parent.addHandler(self)
+
+    def exchange(self) -> None:
+        root = logging.root
+        root.handlers, self._handlers = self._handlers, root.handlers
+        root.parent, self._parent = self._parent, root.parent
+        if root.level != self.level:
+            level = self.level
+            self.level = root.level
+            root.setLevel(level)
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        for handler in self._handlers:
+            if record.levelno >= handler.level:
+                handler.handle(record)
+        return True
+
+    def close_handlers(self) -> None:
+        for handler in self._handlers:
+            with suppress(OSError, ValueError):  # `logging.shutdown` ignores these too.
+                handler.close()
 
 
 def close_log_files(folder: Path) -> None:
@@ -115,10 +144,3 @@ def _exchange_items(shared: MutableMapping[str, T], saved: dict[str, T | None]) 
             shared.pop(key, None)
         else:
             shared[key] = value
-
-
-def _module_names(directory: Path) -> Iterator[str]:
-    """Yield the name of each module and package below a directory."""
-    for file in directory.rglob("*.py"):
-        parts = file.relative_to(directory).with_suffix("").parts
-        yield from (".".join(parts[: end + 1]) for end in range(len(parts)))

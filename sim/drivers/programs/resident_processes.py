@@ -7,7 +7,7 @@ import pickle
 import shutil
 from collections import Counter
 from contextlib import ExitStack
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -39,7 +39,13 @@ from sim.drivers.programs.process_state import FreshProcess, close_log_files
 from sim.drivers.programs.program_run import NodeProgram
 from sim.drivers.programs.real_shards import normalised
 from sim.drivers.programs.replacements import Replacements
-from sim.drivers.programs.resident_run import ResidentOutput, ResidentRun, resident_run
+from sim.drivers.programs.resident_run import (
+    EXIT_HANDLERS,
+    ResidentOutput,
+    ResidentRun,
+    resident_run,
+)
+from sim.drivers.programs.sent_modules import RequiredLibraries
 from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.programs.wait_hooks import WAIT_HOOKS
 from sim.engine.host import Host
@@ -58,6 +64,7 @@ class ResidentProcesses:
         self._shared = shared
         self._running: dict[tuple[str, str], _Process] = {}
         self._starts: Counter[str] = Counter()
+        self._required = lru_cache(maxsize=1)(RequiredLibraries)
 
     def perform(self, host: Host, incarnation: int, effect: ResidentEffect) -> None:
         """Perform an effect, unless its node has crashed since or the simulation is closing."""
@@ -67,7 +74,9 @@ class ResidentProcesses:
             case RunResident():
                 key = (host.name, effect.run)
                 self._starts[host.name] += 1
-                self._running[key] = _Process(self._shared, host, effect, self._starts[host.name])
+                number = self._starts[host.name]
+                required = self._required(frozenset(self._shared.requirements))
+                self._running[key] = _Process(self._shared, host, effect, number, required)
                 self._running[key].cleanup.callback(self._running.pop, key, None)
                 self._running[key].start()
             case EndResident(run) if (host.name, run) in self._running:
@@ -83,7 +92,12 @@ class _Process:
     """The stand-in for one process of a resident program, with its files and its node's events."""
 
     def __init__(
-        self, shared: WorldApplications, host: Host, order: RunResident, number: int
+        self,
+        shared: WorldApplications,
+        host: Host,
+        order: RunResident,
+        number: int,
+        required: RequiredLibraries,
     ) -> None:
         self.cleanup = ExitStack()
         """The callbacks for the end of the process."""
@@ -91,6 +105,7 @@ class _Process:
         self._host = host
         self._incarnation = host.incarnation
         self._order = order
+        self._required = required
         self._has_ended = False
         self._watch = FolderWatch(shared.world, host, order)
         self._failure: tuple[str, str] | None = None
@@ -117,7 +132,8 @@ class _Process:
     def start(self) -> None:
         self._shared.attend(self._host)
         self._shared.release_descriptors(self._host)
-        self._shared.replacements.use(WAIT_HOOKS, _STABLE_JOBS, *changes_for(self._run.program))
+        changes = changes_for(self._run.program)
+        self._shared.replacements.use(WAIT_HOOKS, _STABLE_JOBS, EXIT_HANDLERS, *changes)
         try:
             self._prepare_files()
         except (OSError, MeshError) as error:
@@ -131,7 +147,8 @@ class _Process:
             NODE_VARIABLE: self._host.name,
             FOLDER_VARIABLE: str(self._folder),
         }
-        self._run.process = process = FreshProcess(self._files.work, variables, ResidentOutput)
+        process = FreshProcess(self._files.work, variables, ResidentOutput, self._required)
+        self._run.process = process
         self.cleanup.callback(process.close)
         self._post(ResidentStarted(self._order.run, self._watch.account))
         self._shared.spawned.start(self._run, self._on_ended)
