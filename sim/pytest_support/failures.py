@@ -13,6 +13,7 @@ from traceback import format_exception_only, walk_tb
 
 import pytest
 
+from meshd.base.child_python import python_command
 from meshd.base.escaping import for_terminal
 
 MESSAGE_MAX = 4_000
@@ -66,5 +67,5 @@ def plot_command(folder: Path) -> str:
     if shutil.which("meshsim") == str(script):
         program = ["meshsim"]
     else:
-        program = [str(script)] if script.is_file() else [sys.executable, "-m", "sim.cli"]
+        program = [str(script)] if script.is_file() else python_command("-m", "sim.cli")
     return shlex.join([*program, "plot", str(folder)])
