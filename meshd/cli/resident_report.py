@@ -12,6 +12,7 @@ from meshd.base.names import some_names
 from meshd.base.units import spell_duration
 from meshd.cli.output import (
     Columns,
+    format_bytes,
     format_count,
     print_definitions,
     print_fields,
@@ -93,12 +94,25 @@ def print_rollout(summary: dict[str, Any], json: bool) -> None:
     nodes = [node for node in summary["nodes"] if not _is_excluded(node)]
     held = sum(map(_is_held, nodes))
     first = [node["node_name"] for node in nodes if node["canary"] or not held]
-    print_status(f"version {summary['version']} of {name} is on its way to {some_names(first)}")
+    is_dry = summary.get("dry_run", False)  # Release 0.9.0 sends none of these three keys.
+    size = summary.get("transfer_bytes")
+    if is_dry:
+        print_line(*map(for_terminal, summary["changes"] or ["nothing would change"]))
+    goes, will = ("would go", "would") if is_dry else ("is on its way", "will")
+    text = f"version {summary['version']} of {name} {goes} to {some_names(first)}"
+    if size:
+        text += f"; at most {format_bytes(size)} {will} cross to each node"
+    elif size == 0:
+        text += "; no file has to cross a link"
+    print_status(text)
     if held:
         time = _duration(summary["healthy_after_s"])
         others = format_count(held, "more node")
-        print_status(f"{others} will get it once it has run there for {time} without a failure")
-    print_status(f"sandbox: {_sandbox(nodes)}", f"follow it with: meshd resident show {name}")
+        print_status(f"{others} {will} get it once it has run there for {time} without a failure")
+    follow = f"follow it with: meshd resident show {name}"
+    print_status(
+        f"sandbox: {_sandbox(nodes)}", "dry run: nothing was ordered" if is_dry else follow
+    )
 
 
 def print_listing(rows: list[dict[str, Any]]) -> None:

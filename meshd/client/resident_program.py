@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any, TypeAlias, TypedDict
+from typing import Any, TypeAlias, TypedDict, get_args
 
 from msgspec.structs import replace
 
 from meshd.base.intake.documents import ParsedDocument
 from meshd.base.names import did_you_mean
+from meshd.base.program_styles import Library
 from meshd.base.python_version import python_version
+from meshd.base.resident_variables import LIBRARY_VARIABLE
 from meshd.client.connection import Client
 from meshd.client.executor_options import with_python_memory
 from meshd.client.text_arguments import as_text
@@ -55,6 +57,7 @@ class ResidentOptions(TypedDict, total=False):
     entrypoint: str | Sequence[str] | None
     shm_mb: int | None
     network: str
+    library: Library | None
 
 
 def build_resident(
@@ -64,14 +67,20 @@ def build_resident(
     nodes: Sequence[str],
     options: Mapping[str, Any],
     warn: Callable[[str], None],
+    generated: Mapping[str, bytes] | None = None,
 ) -> BuiltJob:
     """Build a version of a program from `ResidentOptions`, for some names or patterns of nodes.
+
+    Args:
+        generated: The contents of files that travel with those of `files`, by their paths.
 
     Raises:
         InputError: "usage", "bad-job", "bad-job-file", "missing-file" or "bad-requirement".
     """
     _check_usage(program, options)
     given = {key: value for key, value in options.items() if value is not None}
+    if "library" in given:
+        given["env"] = _with_library(program, given["library"], given.get("env", {}))
     settings = _settings(given)
     if given.get("image"):
         client.machine.require_installation("image")
@@ -83,14 +92,14 @@ def build_resident(
     if isinstance(program, str):
         settings["function"] = program
         warnings = check_entry_point(
-            program, parsed.folder, entries, has_requirements=bool(requirements)
+            program, parsed.folder, entries, parsed.job.env, has_requirements=bool(requirements)
         )
     else:  # With requirements, the node supplies a "python" that this machine need not have.
         warnings = [] if requirements else parsed.warnings
     for warning in warnings:
         warn(warning)
     job = build(ParsedJob(replace(parsed.job, files=()), parsed.folder))
-    job.spec["files"] = separate_files(parsed.folder, entries.values(), job.blobs)
+    job.spec["files"] = separate_files(parsed.folder, entries.values(), job.blobs, generated or {})
     if job.blobs.parts:
         job.spec["parts"] = job.blobs.parts
     if requirements:
@@ -139,6 +148,17 @@ def _check_usage(program: object, options: Mapping[str, Any]) -> None:
     elif options.get("requirements") and not isinstance(program, str) and program[0] != "python":
         message = "'requirements' needs a function, or a command that starts with \"python\""
         raise InputError("usage", message)
+
+
+def _with_library(program: Program, library: str, env: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a program's variables, with the one that chooses its function's event loop."""
+    if library not in get_args(Library):
+        raise InputError("usage", f"'library' takes asyncio or trio, not {library!r}")
+    if not isinstance(program, str):
+        raise InputError("usage", "'library' needs a function; a command starts its own event loop")
+    if env.get(LIBRARY_VARIABLE, library) != library:
+        raise InputError("usage", f"'library' contradicts the variable {LIBRARY_VARIABLE}")
+    return {**env, LIBRARY_VARIABLE: library}
 
 
 def _settings(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -20,7 +20,7 @@ _DATA = ("self", "body", "content", "state", "frames", "initializer", "initargs"
 _JOB_KEYS = ("entrypoint", "env", "files", "image")
 """The parameters that are checked later, as the keys of a job."""
 
-_PATHS = ("folder", "home", "job", "out")
+_PATHS = ("folder", "home", "job", "out", "project")
 """The parameters that take a local path, which need not be valid UTF-8."""
 
 _ERROR_CODES = {

@@ -107,7 +107,8 @@ def test_every_report_explains_a_rejected_update(options, capsys) -> None:
     assert "drops the port orders" in update["warnings"][-1]
     assert (update["status"], summary["status"]) == ("updating", "rolled-back")
     print_rollout(update, json=False)
-    assert "on its way to s-2\n1 more node will get it" in capsys.readouterr().err
+    said = capsys.readouterr().err
+    assert "on its way to s-2; no file has to cross a link\n1 more node will get it" in said
     print_summary(summary)
     print_listing([summary])
     print_logs(logs, [])

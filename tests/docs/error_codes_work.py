@@ -480,6 +480,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A model was cancelled, because another was served later under the same name.",
             "Serve it again with another `--name`.",
         ),
+        "bad-project": (
+            "The table of a resident program in `pyproject.toml` is missing or invalid.",
+            "Fix each error, which is listed with its key; see [Projects](residents.md#projects).",
+        ),
         "resident-exists": (
             "A resident program with this name exists, or the node runs another origin's.",
             "Use `meshd resident update` or `run --take-over`, or choose another name.",

@@ -20,6 +20,7 @@ from typer.main import get_command
 import meshd.cli
 import sim.cli
 from meshd.cli.old_spellings import OLD_COMMANDS, OLD_OPTIONS
+from meshd.client.resident_table import read_table
 from meshd.host.adapters.trust_files import read_trust
 from meshd.host.config import Config
 from meshd.host.jobfiles.schema import Job
@@ -161,6 +162,10 @@ def test_files_are_valid(text: str, tmp_path: Path) -> None:
     document = tomllib.loads(text)
     if {"question", "members", "duration"} & document.keys():
         parse_scenario(text)
+    elif "tool" in document:
+        (tmp_path / "pyproject.toml").write_text(text, encoding="utf-8")
+        for name in document["tool"]["meshd"]["resident"]:
+            assert read_table(tmp_path, name).arguments
     elif "timeline" in document:
         parse_scenario(f'name = "part"\nmembers = ["a", "b"]\n{text}')
     elif "spacecraft" in document:

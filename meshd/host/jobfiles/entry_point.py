@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import ast
+import posixpath
 import symtable
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from importlib.util import decode_source, find_spec
 from itertools import accumulate
 from pathlib import Path
 
 from meshd.base.names import did_you_mean
+from meshd.base.resident_variables import LIBRARY_VARIABLE
 from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
 
 
 def check_entry_point(
-    text: str, folder: Path, files: Collection[str], *, has_requirements: bool
+    text: str,
+    folder: Path,
+    files: Collection[str],
+    env: Mapping[str, object],
+    *,
+    has_requirements: bool,
 ) -> list[str]:
     """Refuse a function that could not start on any node, and return warnings about doubts.
 
@@ -24,15 +31,17 @@ def check_entry_point(
         text: The function, as MODULE:FUNCTION.
         folder: The folder to which `files` are relative.
         files: The paths of the files that are sent.
+        env: The program's variables, whose PYTHONPATH says where modules are looked for.
         has_requirements: Whether the module may come from a package that is sent too.
 
     Raises:
         InputError: "missing-file" if the module is not sent, or "bad-job" for any other fault.
     """
     module, _, function = text.partition(":")
-    if path := next((each for each in _paths_of(module) if each in files), None):
-        _check_source(folder, path, function)
-        return list(dict.fromkeys(_import_warnings(module, folder, files)))
+    roots = import_roots(env)
+    if path := next((each for each in _paths_of(module, roots) if each in files), None):
+        _check_source(folder, path, function, needs_async=bool(env.get(LIBRARY_VARIABLE)))
+        return list(dict.fromkeys(_import_warnings(module, folder, files, roots)))
     meant = module.removesuffix(".py").removeprefix("./").replace("/", ".")
     if not function.isidentifier() or not all(map(str.isidentifier, meant.split("."))):
         advice = "write it like fire:watch, or give a command as a list of arguments"
@@ -42,32 +51,55 @@ def check_entry_point(
     package = module.partition(".")[0]
     if package == "meshd":
         return []
-    if unsent := _unsent_path(module, folder, files):
+    if unsent := _unsent_path(module, folder, files, roots):
         raise InputError("missing-file", f"{text} needs {unsent}: send it with 'files'")
     if has_requirements:
         return []
-    if package not in files and (package in sys.modules or find_spec(package)):
+    for path in _paths_of(module, ["src/"]):
+        if path in files:
+            message = f"the nodes would not find {path} as the module {module}"
+            raise InputError("missing-file", f"{message}; set the variable PYTHONPATH=src")
+    is_sent = any(root + package in files for root in roots)
+    if not is_sent and (package in sys.modules or find_spec(package)):
         return [f"the module {module} is not sent along, so it must be installed on the nodes"]
-    sent = [name.removesuffix(".py").replace("/", ".") for name in files if name.endswith(".py")]
+    sent = [_module_at(name, roots) for name in files if name.endswith(".py")]
     message = f"the module {module} is in neither 'files' nor 'requirements'"
     raise InputError("missing-file", message + did_you_mean(module, sent))
 
 
-def _paths_of(module: str) -> tuple[str, ...]:
+def import_roots(env: Mapping[str, object]) -> list[str]:
+    """Return the prefixes of the paths at which a program finds its modules, such as "src/".
+
+    They are the working directory, whose prefix is empty, and the relative entries of PYTHONPATH.
+    """
+    entries = map(posixpath.normpath, str(env.get("PYTHONPATH", "")).split(":"))
+    return ["", *(f"{entry}/" for entry in entries if entry != "." and entry[0] != "/")]
+
+
+def _paths_of(module: str, roots: Sequence[str]) -> tuple[str, ...]:
     """Return the files that may hold a module, in the order in which Python looks for them."""
     stem = module.replace(".", "/")
-    return () if "/" in module else (f"{stem}/__init__.py", f"{stem}.py")
+    paths = (f"{root}{stem}{end}" for root in roots for end in ("/__init__.py", ".py"))
+    return () if "/" in module else tuple(paths)
 
 
-def _unsent_path(module: str, folder: Path, files: Collection[str]) -> str | None:
+def _module_at(path: str, roots: Sequence[str]) -> str:
+    """Return the name of the module in a file. That of a package ends in `__init__`."""
+    root = max((each for each in roots if path.startswith(each)), key=len)
+    return path.removeprefix(root).removesuffix(".py").replace("/", ".")
+
+
+def _unsent_path(
+    module: str, folder: Path, files: Collection[str], roots: Sequence[str]
+) -> str | None:
     """Return the file or package of a module that is in the folder but is not sent."""
-    for path in _paths_of(module):
+    for path in _paths_of(module, roots):
         if path not in files and (folder / path).is_file():
             return path.removesuffix("/__init__.py")
     return None
 
 
-def _check_source(folder: Path, path: str, function: str) -> None:
+def _check_source(folder: Path, path: str, function: str, *, needs_async: bool) -> None:
     """Parse a module, and raise "bad-job" unless it may have a function that takes a client."""
     try:
         source = decode_source(bytes(Content.of(folder / path)))
@@ -85,6 +117,9 @@ def _check_source(folder: Path, path: str, function: str) -> None:
     if found and not found.decorator_list and not _takes_one_argument(found.args):
         message = f"{path}, line {found.lineno}: the function gets one argument, its client"
         raise InputError("bad-job", f"{message}; define it as {function}(client)")
+    if needs_async and isinstance(found, ast.FunctionDef) and not found.decorator_list:
+        message = f"{path}, line {found.lineno}: 'library' needs an async function"
+        raise InputError("bad-job", f"{message}; define it with `async def`")
 
 
 def _takes_one_argument(parameters: ast.arguments) -> bool:
@@ -93,7 +128,9 @@ def _takes_one_argument(parameters: ast.arguments) -> bool:
     return bool(positional or parameters.vararg) and not needs_more
 
 
-def _import_warnings(module: str, folder: Path, files: Collection[str]) -> Iterator[str]:
+def _import_warnings(
+    module: str, folder: Path, files: Collection[str], roots: Sequence[str]
+) -> Iterator[str]:
     """Follow the imports from a module through the sent files, and name those that would fail."""
     pending = [(f"the module {module}", name) for name in _with_packages(module)]
     seen: set[str] = set()
@@ -102,19 +139,20 @@ def _import_warnings(module: str, folder: Path, files: Collection[str]) -> Itera
         if name in seen or name.partition(".")[0] == "meshd":
             continue
         seen.add(name)
-        if path := next((each for each in _paths_of(name) if each in files), None):
+        if path := next((each for each in _paths_of(name, roots) if each in files), None):
             try:
                 tree = ast.parse(decode_source(bytes(Content.of(folder / path))), path)
             except (SyntaxError, ValueError, RecursionError) as error:
                 yield f"{importer} imports {path}, which is not valid Python: {error}"
             else:
-                pending += [(path, each) for each in sorted(_imports(tree, path), reverse=True)]
-        elif unsent := _unsent_path(name, folder, files):
+                own = f"{name}.__init__" if path.endswith("/__init__.py") else name
+                pending += [(path, each) for each in sorted(_imports(tree, own), reverse=True)]
+        elif unsent := _unsent_path(name, folder, files, roots):
             seen.update(each for _, each in pending if each.startswith(f"{name}."))
             yield f"{importer} imports {unsent}, which is not sent along: add it to 'files'"
 
 
-def _imports(tree: ast.Module, path: str) -> set[str]:
+def _imports(tree: ast.Module, importer: str) -> set[str]:
     """Return the absolute names of all that a file imports, some of which may not be modules."""
     names: list[str] = []
     for node in ast.walk(tree):
@@ -122,7 +160,7 @@ def _imports(tree: ast.Module, path: str) -> set[str]:
             case ast.Import(names=aliases):
                 names += (alias.name for alias in aliases)
             case ast.ImportFrom(module=module, names=aliases, level=level):
-                package = path.split("/")[:-level] if level else []
+                package = importer.split(".")[:-level] if level else []
                 names += (".".join(filter(None, (*package, module, each.name))) for each in aliases)
     return {each for name in names for each in _with_packages(name)}
 
