@@ -45,7 +45,7 @@ class StartResidentRequest(Request, frozen=True):
     dry_run: bool = False
     """Whether to make all checks and return the answer, but to order and store nothing."""
     blob_sizes: dict[str, Count] = msgspec.field(default_factory=dict)
-    """For a dry run, the size in bytes of each blob that has not been uploaded, by content id."""
+    """The size in bytes of each blob that a dry run has not uploaded, by content id."""
 
 
 class UpdateResidentRequest(Request, frozen=True):
@@ -70,7 +70,7 @@ class UpdateResidentRequest(Request, frozen=True):
     dry_run: bool = False
     """Whether to make all checks and return the answer, but to order and store nothing."""
     blob_sizes: dict[str, Count] = msgspec.field(default_factory=dict)
-    """For a dry run, the size in bytes of each blob that has not been uploaded, by content id."""
+    """The size in bytes of each blob that a dry run has not uploaded, by content id."""
 
 
 class EndResidentRequest(Request, frozen=True):
@@ -188,7 +188,7 @@ class ResidentSummary(msgspec.Struct):
     warnings: list[str] = []
     """Warnings for the user. Only the answer to a change has any."""
     changes: list[str] = []
-    """What a start or an update changes, in words. It is empty in any other answer."""
+    """The changes that a start or an update makes, in words. Any other answer has none."""
     transfer_bytes: int | None = None
     """The most bytes of files, wheels and image layers that a start or an update sends to one node,
     judging by each node's last report. It is null in any other answer.
