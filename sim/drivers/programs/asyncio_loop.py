@@ -17,7 +17,7 @@ from functools import partial
 from itertools import count
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 import outcome
 import sniffio
@@ -47,6 +47,7 @@ class LoopOwner(Protocol):
     """The run of the program that a `ProgramLoop` belongs to."""
 
     nursery: trio.Nursery
+    closed_pools: WeakSet[Executor]
 
     def monotonic(self) -> float: ...
     def call_in_loop(self, function: Callable[[], object]) -> None: ...
@@ -213,6 +214,8 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
     def run_in_executor(self, executor: Any, func: Any, *arguments: Any) -> asyncio.Future[Any]:
         work = partial(func, *arguments)
         executor = executor or self._default_executor
+        if executor in self._owner.closed_pools:
+            executor.submit(work)  # This raises the pool's own error.
         return self.start_in_trio(partial(self._owner.in_thread, work, executor))
 
     def _write_to_self(self) -> None:

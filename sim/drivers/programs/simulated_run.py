@@ -18,7 +18,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from types import CodeType, FrameType
 from typing import Any, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 import trio
 
@@ -86,10 +86,10 @@ ENDLESS_PROCESS = (
 """The refusal of a wait for a long-lived or hanging subprocess."""
 
 BUSY_POOL = (
-    "the event loop cannot wait for a thread pool whose call needs simulated time to pass: await "
-    "the call, use `await asyncio.to_thread(pool.shutdown)`, or shut down with wait=False"
+    "a thread pool is shut down while a call of `run_in_executor` needs the event loop to go on: "
+    "await the call first, or use `await asyncio.to_thread(pool.shutdown)`"
 )
-"""The refusal of a `shutdown` that would block the loop on which the pool's threads wait."""
+"""The refusal of a `shutdown` that would block the loop, or lose calls that have not begun."""
 
 THREAD_OWNERS: WeakKeyDictionary[threading.Thread, SimulatedRun] = WeakKeyDictionary()
 """The run that has started each thread which does not take turns."""
@@ -115,6 +115,8 @@ class SimulatedRun(ProgramRun):
         self._asyncio: ProgramLoop | None = None
         self._asyncio_wait: RealWait | None = None
         self._executors: WeakKeyDictionary[Executor, trio.CapacityLimiter] = WeakKeyDictionary()
+        self.closed_pools: WeakSet[Executor] = WeakSet()
+        """The thread pools that were shut down without cancelling their queued calls."""
         self._workers: list[WorkerThread] = []
         self._pools: dict[WorkerThread, Executor | None] = {}
         self._processes: list[subprocess.Popen[Any]] = []
@@ -271,6 +273,8 @@ class SimulatedRun(ProgramRun):
             limiter = self._executors.setdefault(executor, trio.CapacityLimiter(size_of(executor)))
         send, receive = trio.open_memory_channel[Any](1)
         async with limiter:
+            if executor in self.closed_pools:
+                raise self.refuse(BUSY_POOL)
             worker = self.new_worker(send.send_nowait)
             worker.start(partial(copy_context().run, work), executor.submit if executor else None)
             self._workers.append(worker)

@@ -142,6 +142,8 @@ def _shut_down_pool(
     except BaseException:
         real(pool, False, **keys)
         raise
+    if not keys.get("cancel_futures"):
+        run.closed_pools.add(pool)
     real(pool, wait, **keys)
 
 

@@ -120,6 +120,19 @@ def test_a_loop_that_joins_its_sleeping_pool_is_refused():
         run(program)
 
 
+def test_a_pool_that_is_shut_down_before_its_call_begins_is_refused():
+    async def program(client):
+        call = asyncio.get_running_loop().run_in_executor
+        with ThreadPoolExecutor() as pool:
+            result = call(pool, int)
+        with pytest.raises(RuntimeError, match="after shutdown"):
+            call(pool, int)
+        await result
+
+    with refused("thread pool"):
+        run(program)
+
+
 def test_a_thread_may_join_a_sleeping_pool():
     async def program(client):
         pool = ThreadPoolExecutor(1)
