@@ -150,7 +150,10 @@ SLOW = (
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
-UNWRITTEN = ("widest", "counter", "beacon-loss", "large", "full", "clients", "dashboard")
+UNWRITTEN = (
+    *("widest", "counter", "beacon-loss", "large", "full", "clients", "dashboard"),
+    "resident-day",
+)
 """Subjects for which the manual has only the command, so that `--write` just shows them."""
 
 
