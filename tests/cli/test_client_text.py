@@ -43,11 +43,14 @@ def no_daemon(monkeypatch, tmp_path):
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(Client, "_ask", ask)
-    monkeypatch.setattr(Mesh, "resident", _with_one_resident(Mesh.resident))
+    monkeypatch.setattr(Client, "get", _with_one_resident(Client.get))
 
 
-def _with_one_resident(show):
-    return lambda self, name: {"missing": [], "nodes": []} if name == "x" else show(self, name)
+def _with_one_resident(get):
+    def answer(self, path, query=None):
+        return {"missing": [], "nodes": []} if path == "/v1/residents/x" else get(self, path, query)
+
+    return answer
 
 
 SIGNATURES = {
@@ -83,7 +86,7 @@ def outcome(client: type, method: str, **given: object) -> tuple | str:
     required = [p.name for p in parameters if p.default is p.empty and p.kind is not p.VAR_KEYWORD]
     arguments = {name: VALID.get(name, "x") for name in required}
     if "program" in SIGNATURES[method].parameters:
-        arguments["program"] = ["true"]
+        arguments |= {"program": ["true"], "on": "x"}
     mesh = (mesh_on if client is Mesh else async_mesh_on)(ClientMachine())
 
     async def finish(result) -> None:
