@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import errno
 import itertools
-import os
 import threading
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -28,14 +27,9 @@ from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobEntry, BlobLed
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
-from meshd.host.adapters.blob_check import (
-    has_content,
-    hash_file,
-    is_blob_name,
-    read_checked,
-    unreadable_blob,
-    write_hashed,
-)
+from meshd.host.adapters.blob_check import has_content, read_checked, unreadable_blob
+from meshd.host.adapters.blob_files import hash_file, write_hashed, write_in_place
+from meshd.host.adapters.blob_scan import RELEASED_SUFFIX, restore_small, scan_blobs, scan_partials
 from meshd.host.adapters.disk_space import (
     BLOBS_RESERVE_BYTES,
     allocated_bytes,
@@ -43,7 +37,7 @@ from meshd.host.adapters.disk_space import (
     disk_full,
     free_bytes,
 )
-from meshd.host.adapters.partial_blob import HELD, PartialBlob, SyncFailed
+from meshd.host.adapters.partial_blob import PartialBlob, SyncFailed
 from meshd.host.adapters.small_blobs import CorruptDatabase, SmallBlobs
 from meshd.host.adapters.unreported_blobs import UnreportedBlobs
 from protocols import cid as cids
@@ -59,9 +53,6 @@ PARTIAL_FOLDER = "partial"
 
 SMALL_DATABASE = "small.sqlite"
 """Name of the database, inside a blob store, with the second copies of small blobs."""
-
-RELEASED_SUFFIX = ".released"
-"""The suffix of the empty marker file that records that a blob may be evicted."""
 
 _FULL_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 """The error numbers that mean that a disk takes no more data."""
@@ -407,7 +398,7 @@ class BlobStore:
             try:
                 self._commit_small(blobs, dropped)
                 for cid, data in blobs.items():
-                    _write_file(self._path(cid), data)
+                    write_in_place(self._path(cid), data)
                 with self._lock:
                     for cid in list(self._stale_marks):
                         self._released_mark(cid).unlink(missing_ok=True)
@@ -468,7 +459,7 @@ class BlobStore:
             raise self._refusal("blob-too-large", len(data))
         path = self.fresh_path()
         try:
-            _write_file(path, data)
+            write_in_place(path, data)
             cid, size, checksums = hash_file(path)
             self.adopt(path, cid, size, checksums)
         except OSError as error:
@@ -594,7 +585,7 @@ class BlobStore:
             return None
         with self._lock:
             if self.ledger.entries.get(cid) is entry:
-                _write_file(self._path(cid), data)
+                write_in_place(self._path(cid), data)
                 self.ledger.repaired_count += 1
         return data
 
@@ -653,56 +644,18 @@ class BlobStore:
     def _scan(self) -> None:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self.ledger.block_bytes = block_bytes(self.folder)
-        self._scan_partials()
+        self._partials |= scan_partials(self.folder / PARTIAL_FOLDER, self.ledger)
         copied: set[str] = set()
         try:
-            self._restore_small(copied)
+            restore_small(self.folder, self._small, copied, self._dropped)
         except CorruptDatabase:
-            self._scan_blobs(copied)
+            scan_blobs(self.folder, self.ledger, copied)
             self._discard_copies()
             self._dropped.clear()
             copied.clear()
-        self._scan_blobs(copied)
+        scan_blobs(self.folder, self.ledger, copied)
         self._database_overhead = max(0, self._small.disk_bytes - self.ledger.copies_bytes)
         self._measure_overhead()
-
-    def _scan_partials(self) -> None:
-        """Register the incomplete blobs of an earlier run. Their data is checked as they resume."""
-        folder = self.folder / PARTIAL_FOLDER
-        folder.mkdir(mode=0o700, exist_ok=True)
-        for path in sorted(folder.iterdir(), key=lambda path: path.stat().st_mtime_ns):
-            if is_blob_name(path.name) and path.with_name(path.name + HELD).exists():
-                partial = PartialBlob.find(path)
-                if partial is None or len(self._partials) >= self.ledger.partials_max:
-                    PartialBlob(path, 0).drop()
-                    continue
-                cid = Cid(path.name)
-                self._partials[cid] = partial
-                self.ledger.add_partial(cid, partial.size)
-                self.ledger.pause_partial(cid)
-            elif not (path.name.endswith(HELD) and path.with_suffix("").exists()):
-                path.unlink(missing_ok=True)  # a leftover that cannot be resumed
-
-    def _restore_small(self, copied: set[str]) -> None:
-        """Restore files from their second copies, and add the intact copies to `copied`."""
-        for name, data in self._small.load():
-            if cids.cid_of(data) != name:
-                self._dropped[name] = None
-                continue
-            copied.add(name)
-            if not has_content(self.folder / name, data):
-                _write_file(self.folder / name, data)
-
-    def _scan_blobs(self, copied: set[str]) -> None:
-        with os.scandir(self.folder) as listing:
-            files = {each.name: each for each in listing if each.is_file(follow_symlinks=False)}
-        blobs = [(each.stat(), Cid(name)) for name, each in files.items() if is_blob_name(name)]
-        for status, cid in sorted(blobs, key=lambda blob: (blob[0].st_mtime_ns, blob[1])):
-            self.ledger.add(cid, status.st_size, has_copy=cid in copied)
-            self.ledger.set_released(cid, is_released=cid + RELEASED_SUFFIX in files)
-        for name in files:
-            if name.endswith(RELEASED_SUFFIX) and name.removesuffix(RELEASED_SUFFIX) not in files:
-                (self.folder / name).unlink()  # It would release a blob that is stored anew.
 
     # --- files ----------------------------------------------------------------------------------
 
@@ -781,16 +734,3 @@ class BlobStore:
 def name_file(path: Path) -> tuple[Cid, int]:
     """Hash a file, sync it to disk, and return its content id and size. Safe in any thread."""
     return hash_file(path)[:2]
-
-
-def _write_file(path: Path, data: bytes) -> None:
-    """Write a file in place, without first emptying it under a process that is reading it."""
-    file = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
-    try:
-        rest = memoryview(data)
-        while rest:
-            rest = rest[os.write(file, rest) :]
-        if os.fstat(file).st_size > len(data):
-            os.ftruncate(file, len(data))
-    finally:
-        os.close(file)

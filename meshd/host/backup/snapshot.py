@@ -25,7 +25,8 @@ from typing import BinaryIO
 
 from meshd.base.names import some_names
 from meshd.host.adapters.atomic_file import draft_of, fsync_path
-from meshd.host.adapters.blob_store import RELEASED_SUFFIX, SMALL_DATABASE
+from meshd.host.adapters.blob_scan import RELEASED_SUFFIX
+from meshd.host.adapters.blob_store import SMALL_DATABASE
 from meshd.host.adapters.clock import system_time_text
 from meshd.host.adapters.home_folder import RESIDENT_DATA
 from meshd.host.adapters.identity import load

@@ -10,7 +10,7 @@ from pathlib import Path
 import trio
 
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardLogged
-from meshd.host.adapters.blob_check import hash_file
+from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.sandbox.beneath import open_beneath

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from meshd.core import RunShard, ShardFinished
 from meshd.core.files import listing_of, output_name
-from meshd.host.adapters.blob_check import hash_file
+from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.network.files.names import name_fault
 from protocols.bounds import PUSHED_BYTES_MAX

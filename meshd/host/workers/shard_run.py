@@ -20,7 +20,7 @@ import trio
 from meshd.base.log_text import decode_excerpt, end_of_characters, log_chunks
 from meshd.base.pauses import STALL_NS, PauseAwareTimer
 from meshd.core import Event, RunShard, ShardFinished, ShardLogged
-from meshd.host.adapters.blob_check import hash_file
+from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.timeouts import real_now
 from meshd.host.workers.batches import RunBatches

@@ -26,7 +26,7 @@ from meshd.base.log_text import log_chunks
 from meshd.core import Event, RunShard, ShardFinished, ShardLogged
 from meshd.daemon.sandbox import hidden_from_jobs
 from meshd.daemon.upset_injector import UpsetInjector
-from meshd.host.adapters.blob_check import hash_file
+from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.terminal import print_status
 from meshd.host.workers.child.run_folder import RUN_FOLDER

@@ -20,7 +20,7 @@ import protocols
 from meshd.core import BlobOpened, BlobRejected, OpenBlob, ReadBlob
 from meshd.core.blob_ledger import LOST_MAX, SEGMENT_BYTES, SURPLUS_EVICTIONS_MAX, BlobLedger
 from meshd.core.ports import BlobUnreadable, StoreBlocked
-from meshd.host.adapters import blob_check
+from meshd.host.adapters import blob_check, blob_files
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.disk_space import allocated_bytes
 from meshd.network.blobs.disk_effects import perform_disk_effects
@@ -346,7 +346,7 @@ def test_a_flipped_bit_in_the_schema_of_the_copies_does_not_prevent_a_start(
 
 async def stream_of(data: bytes) -> AsyncIterator[bytes]:
     """Yield data in more chunks than one write takes."""
-    step = len(data) // (blob_check.WRITE_CHUNKS_MAX + 9)
+    step = len(data) // (blob_files.WRITE_CHUNKS_MAX + 9)
     for offset in range(0, len(data), step):
         yield data[offset : offset + step]
 
