@@ -13,7 +13,8 @@ docs/reference/protocol.md.
 |                            | ResultReady, ResultStored, ResultUnavailable, RemoveJobs,       |
 |                            | JobsRemoved, CancelRequest, AskKept, ShardsKept, NewGuardians,  |
 |                            | AskRuns, RunsReport                                             |
-| packet port "blob"         | Want, Chunk, ChunkBatch, Missing, Referral, Pending             |
+| packet port "blob"         | Want, WantRun, Chunk, Run, ChunkBatch, Missing, Referral,       |
+|                            | Pending                                                         |
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
 |                            | JobExists, CheckpointAvailable, NodeHeartbeat,                  |
 |                            | NodeHeartbeatReply                                              |

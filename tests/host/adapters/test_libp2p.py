@@ -17,7 +17,7 @@ from meshd.core import FrameReceived, LinkDown, LinkUp
 from meshd.core.ports import LinkPort
 from meshd.host.adapters.libp2p.links import TransportLimits
 from meshd.host.adapters.libp2p.stream import LinkLimits
-from protocols.frame import FRAME_BYTES_MAX, encode_frame
+from protocols.frame import FRAME_BYTES_MAX, RUN_FRAME_BYTES_MAX, encode_frame
 from tests import patience
 from tests.host.adapters.libp2p_hosts import (
     ANYWHERE,
@@ -166,7 +166,7 @@ async def test_a_peer_that_reads_nothing_is_dropped() -> None:
 @pytest.mark.parametrize(
     ("data", "code"),
     [
-        ((FRAME_BYTES_MAX + 1).to_bytes(4, "big"), "frame-too-long"),
+        ((RUN_FRAME_BYTES_MAX + 1).to_bytes(4, "big"), "frame-too-long"),
         (b"\xff" * 100, "frame-too-long"),
         (bytes(4), "frame-empty"),
         (encode_frame(b"whole") + b"\x00\x00\x00\x09part", "frame-truncated"),

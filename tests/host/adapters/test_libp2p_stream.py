@@ -10,7 +10,7 @@ import trio.testing
 
 from meshd.host.adapters.libp2p.light_delay import LightDelayQueue
 from meshd.host.adapters.libp2p.stream import WRITE_BYTES_MAX, LinkLimits, LinkStream, StreamLost
-from protocols.frame import FRAME_BYTES_MAX, FrameDecoder, encode_frame
+from protocols.frame import RUN_FRAME_BYTES_MAX, FrameDecoder, encode_frame
 
 
 class FakeStream:
@@ -165,7 +165,7 @@ async def test_a_graceful_end_has_a_time_limit(autojump_clock: trio.testing.Mock
         ([b"\x00\x00", b""], "frame-truncated"),
         ([b"\x00\x00", None], "peer-closed"),
         ([b"\x00\x00\x00\x00"], "frame-empty"),
-        ([(FRAME_BYTES_MAX + 1).to_bytes(4, "big")], "frame-too-long"),
+        ([(RUN_FRAME_BYTES_MAX + 1).to_bytes(4, "big")], "frame-too-long"),
     ],
 )
 @pytest.mark.parametrize("delay", [None, lambda: 2.0])

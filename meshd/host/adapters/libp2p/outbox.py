@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.base.send_queue import SendQueue
-from protocols.frame import LENGTH_BYTES, encode_frame
+from protocols.frame import LENGTH_BYTES, RUN_FRAME_BYTES_MAX, encode_frame
 from protocols.priority import Priority
 
 
@@ -32,7 +32,7 @@ class Outbox:
         size = len(frame) + LENGTH_BYTES
         if self.frames >= self._frames_max or self.bytes + size > self._bytes_max:
             return False
-        self._queue.put(encode_frame(frame), size, priority)
+        self._queue.put(encode_frame(frame, RUN_FRAME_BYTES_MAX), size, priority)
         self.frames += 1
         self.bytes += size
         return True

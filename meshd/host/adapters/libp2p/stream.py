@@ -17,7 +17,7 @@ import trio
 from meshd.host.adapters.libp2p.light_delay import LightDelayQueue
 from meshd.host.adapters.libp2p.outbox import Outbox
 from protocols.errors import ProtocolError
-from protocols.frame import FrameDecoder
+from protocols.frame import RUN_FRAME_BYTES_MAX, FrameDecoder
 from protocols.priority import Priority
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 
@@ -167,7 +167,7 @@ class LinkStream:
         self._rate_bps = rate_bps
         self._room = room
         self._is_full = is_full or (lambda: room is not None)
-        self._decoder = FrameDecoder()
+        self._decoder = FrameDecoder(RUN_FRAME_BYTES_MAX)
         self._undelivered: deque[bytes] = deque()
         """The frames of the last read that have to wait for room or for the emulated delay."""
         self._due = -math.inf
