@@ -136,6 +136,7 @@ COMPARISONS: dict[str, Callable[[Console], None]] = {
     "job-releases": lone_job.compare,
     "local-links": local_links.compare,
     "local-releases": local_start.compare,
+    "transfer-releases": transfer_cost.compare,
 }
 """Subjects that look for regressions since the latest release.
 

@@ -6,7 +6,9 @@ import os
 import re
 import tempfile
 import time
-from contextlib import closing
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
 from operator import sub
 from pathlib import Path
 from typing import NamedTuple
@@ -46,23 +48,50 @@ def timed_fetch(mesh: Line, at: int, size: int) -> Fetch:
     daemons = [mesh.process(number) for number in range(len(mesh.facts))]
     before_s = [sum(daemon.cpu_times()[:2]) for daemon in daemons]
     began = time.perf_counter()
-    with closing(mesh.client(at).lines_of(f"/v1/blobs/{cid}/fetch", node="n0")) as rows:
-        end = next(row for row in rows if row["event"] != "progress")
-    assert end["event"] == "stored", end
+    _fetch(mesh, at, cid)
     seconds = time.perf_counter() - began
     after_s = [sum(daemon.cpu_times()[:2]) for daemon in daemons]
     return Fetch(seconds, max(map(sub, after_s, before_s)) / seconds)
 
 
-def over_slow_link(size: int, mbps: float, rtt_ms: float) -> Fetch:
-    """Measure the fetch of a blob between two daemons over an emulated slow link."""
-    with tempfile.TemporaryDirectory() as folder, line(Path(folder), 1) as mesh:
+def _fetch(mesh: Line, at: int, cid: str) -> None:
+    with closing(mesh.client(at).lines_of(f"/v1/blobs/{cid}/fetch", node="n0")) as rows:
+        end = next(row for row in rows if row["event"] != "progress")
+    assert end["event"] == "stored", end
+
+
+@contextmanager
+def _slow_pair(mbps: float, rtt_ms: float, tree: Path | None = None) -> Iterator[Line]:
+    """Run two daemons that are joined by an emulated slow link."""
+    with tempfile.TemporaryDirectory() as folder, line(Path(folder), 1, tree=tree) as mesh:
         mesh.start(1)
         head, port, tail = re.split(r"/tcp/(\d+)", mesh.facts[0]["addresses"][0])
         with slow_link(int(port), mbps, rtt_ms) as slow:
             mesh.client(1).post("/v1/connect", address=f"{head}/tcp/{slow}{tail}")
             mesh.until(lambda: mesh.reaches(1, 0) and mesh.reaches(0, 1))
-            return timed_fetch(mesh, 1, size)
+            yield mesh
+
+
+def over_slow_link(size: int, mbps: float, rtt_ms: float) -> Fetch:
+    """Measure the fetch of a blob between two daemons over an emulated slow link."""
+    with _slow_pair(mbps, rtt_ms) as mesh:
+        return timed_fetch(mesh, 1, size)
+
+
+def pings_beside_fetch(tree: Path, size: int, mbps: float | None) -> list[float]:
+    """Return the round trips of pings, in ms, during a fetch over a slow link or over loopback."""
+    round_trips: list[float] = []
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        pair = _slow_pair(mbps, 40, tree) if mbps else line(folder, 2, tree=tree)
+        mesh = stack.enter_context(pair)
+        cid = mesh.client(0).put_blob(os.urandom(size))
+        fetch = stack.enter_context(ThreadPoolExecutor(1)).submit(_fetch, mesh, 1, cid)
+        while not fetch.done():
+            report = mesh.client(0).post("/v1/ping", node="n1", count=3, interval_s=0.05)
+            round_trips += [row["measured_rtt_ms"] for row in report["pings"] if row["ok"]]
+        fetch.result()
+    return round_trips
 
 
 def over_relays(size: int) -> tuple[Fetch, Fetch]:
