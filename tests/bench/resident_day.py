@@ -1,4 +1,4 @@
-"""Measures the simulated day of `resident_fleet`, and compares it with that of another checkout."""
+"""Measures the simulated day of `heartbeat_fleet`, and compares it with that of another checkout."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ JITTER_S = 0.1
 
 
 def _measure(tree: Path) -> dict[str, Any]:
-    script = Path(__file__).with_name("resident_fleet.py")
+    script = Path(__file__).with_name("heartbeat_fleet.py")
     command = [sys.executable, "-P", str(script), str(HOURS)]
     environment = os.environ | {"PYTHONPATH": str(tree)}
     return dict(json.loads(subprocess.check_output(command, cwd=tree, env=environment)))
