@@ -122,7 +122,9 @@ def _without_list(node: Node, other: NodeId, now: Instant) -> NodeFiles:
     """Describe a node of which no list is kept. If it is in contact, that means it has no files."""
     is_gone = node.router.directory.is_gone(other)
     is_empty = not is_gone and node.router.is_reachable(other, now, PLACEMENT)
-    return NodeFiles((), now if is_empty else 0, is_gone)
+    as_of = node.listings.empty_as_of.get(other, 0)
+    last_seen_empty = as_of and node.router.steady.mission_time(as_of)
+    return NodeFiles((), now if is_empty else last_seen_empty, is_gone)
 
 
 class OutputSurvey:

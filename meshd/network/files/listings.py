@@ -111,6 +111,8 @@ class FileListings:
         )
         self._listings: dict[NodeId, FileListing] = {}
         self._is_following = False
+        self.empty_as_of: dict[NodeId, Instant] = {}
+        """The steady time at which a node had no files, for each list that was dropped as empty."""
 
     def view(self) -> Mapping[NodeId, FileListing]:
         """Return a live view of the list of each other node. The caller must not modify it."""
@@ -123,6 +125,7 @@ class FileListings:
             case StatementAccepted(author=author, body=body):
                 return self._on_presence(author, body) if isinstance(body, Presence) else []
             case NodeForgotten(node=node):
+                self.empty_as_of.pop(node, None)
                 return self._forget(node)
             case TrustRevoked(node=node):
                 return self._exclude(node)
@@ -298,6 +301,7 @@ class FileListings:
         listing.as_of = min(steady, max(changes.until, listing.asked_at, listing.as_of))
         listing.asked_at = 0
         if not table.files and not self._says_it_has_files(node):
+            self.empty_as_of[node] = listing.as_of
             return [*effects, *self._forget(node)]
         if effects or changes.added:  # A reply without news is not worth a commit.
             effects.append(Persist(LISTING_ROW.prefix + node, b"%d" % listing.as_of))

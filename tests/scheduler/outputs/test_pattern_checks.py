@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.core import FileRemoved, JobCancelled, JobRetried, Note, TimerFired
+from meshd.core import FileRemoved, FilesWanted, JobCancelled, JobRetried, Note, TimerFired
 from meshd.core.storage import Retention
 from meshd.network.files import published
 from meshd.node.output_survey import OutputSurvey, job_evidence, known_files
@@ -157,3 +157,21 @@ def test_a_node_remembers_its_latest_removed_outputs_across_a_restart(world, mon
     names = [remove_first(world), remove_first(world)]
     reboot(world, "b")
     assert list(map(world.node("b").files.was_removed, names)) == [False, True]
+
+
+def test_removed_outputs_are_not_called_lost_after_the_polls_have_ended(world, monkeypatch):
+    monkeypatch.setattr(published, "ADVERTISE_EMPTY_NS", SECOND)
+    job = run(world, "raw", publish="p")
+    home = world.host("a")
+    world.inject(home, FilesWanted())
+    while own(world, "b"):
+        remove_first(world)
+    world.run_for(70 * SECOND)
+    assert world.host("b").id not in home.node.listings.view()
+    world.kill("b")
+    world.run_for(60 * SECOND)
+    assert home.node.router.directory.is_gone(world.host("b").id)
+    lists = known_files(home.node, home.id, world.now)
+    evidence = job_evidence(home.node, job, lists, world.now)
+    found = OutputSurvey.from_lists(lists).outputs_of(evidence, home.blobs.get)
+    assert {output.state for output in found.outputs} == {"removed"}
