@@ -96,8 +96,11 @@ class BlobPort(Protocol):
         """End the download of a blob. With `keep`, its pieces stay until space is needed."""
         ...
 
-    def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
-        """Return a verified range of a blob, or None if the blob is missing or damaged."""
+    def read(self, cid: Cid, offset: int, length: int, *, whole: bool = True) -> bytes | None:
+        """Return a verified range of a blob, or None if the blob is missing or damaged.
+
+        A read at offset 0 verifies all of the blob, unless `whole` is False.
+        """
         ...
 
     def verify(self, cid: Cid) -> bool:

@@ -200,9 +200,9 @@ class MemoryBlobStore:
         else:
             self._drop_partial(cid)
 
-    def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
+    def read(self, cid: Cid, offset: int, length: int, *, whole: bool = True) -> bytes | None:
         """Return a verified range of a blob, or None if the blob is missing or damaged."""
-        if not self._verify_range(cid, offset, length):
+        if not self._verify_range(cid, offset, length, whole):
             return None
         data = self._blobs[cid][offset : offset + length]
         if cid not in self._flips:
@@ -302,11 +302,11 @@ class MemoryBlobStore:
         for entry in self.ledger.entries.values():
             entry.checksums = None
 
-    def _verify_range(self, cid: Cid, offset: int, length: int) -> bool:
+    def _verify_range(self, cid: Cid, offset: int, length: int, whole: bool = True) -> bool:
         entry = self.ledger.touch(cid)
         if entry is None or cid not in self._blobs:
             return False
-        low, high = entry.range_to_verify(offset, length)
+        low, high = entry.range_to_verify(offset, length, whole)
         if any(low <= bit // 8 < high for bit in self._flips.get(cid, ())):
             if not entry.has_copy or cid in self._bad_copies:
                 self._delete(cid)

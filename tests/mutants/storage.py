@@ -15,12 +15,12 @@ from tests.mutants.seed_kinds import UNATTENDED
 
 @mutant("stored content is never verified", BlobEntry, "range_to_verify", among=UNATTENDED)
 def blobs_not_verified(original):
-    return lambda self, offset, length: (0, 0)
+    return lambda self, offset, length, whole: (0, 0)
 
 
 @mutant("only whole blobs are verified", BlobEntry, "range_to_verify", among=UNATTENDED)
 def damaged_piece_sent(original):
-    return lambda self, offset, length: (0, self.size if length == self.size else 0)
+    return lambda self, offset, length, whole: (0, self.size if length == self.size else 0)
 
 
 @mutant("damage is not reported", PinSet, "on_damaged", among=UNATTENDED)

@@ -37,9 +37,10 @@ from meshd.host.adapters.disk_space import (
     disk_full,
     free_bytes,
 )
-from meshd.host.adapters.partial_blob import PartialBlob, SyncFailed
+from meshd.host.adapters.partial_blob import PartialBlob
 from meshd.host.adapters.small_blobs import CorruptDatabase, SmallBlobs
 from meshd.host.adapters.unreported_blobs import UnreportedBlobs
+from meshd.host.adapters.write_back import SyncFailed
 from protocols import cid as cids
 from protocols.errors import MeshError
 from protocols.fixed_texts import describe_faulty_blob
@@ -110,7 +111,7 @@ class BlobStore:
 
     # --- reading --------------------------------------------------------------------------------
 
-    def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
+    def read(self, cid: Cid, offset: int, length: int, *, whole: bool = True) -> bytes | None:
         """Return up to `length` verified bytes of a blob.
 
         This may hash the whole blob (see `BlobEntry.range_to_verify`). The result is None if the
@@ -120,7 +121,7 @@ class BlobStore:
             end = min(offset + length, entry.size)
             if (data := self._unflushed.get(cid)) is not None:
                 return data[offset:end]
-            checked = entry.range_to_verify(offset, end - offset)
+            checked = entry.range_to_verify(offset, end - offset, whole)
             try:
                 data = self._read_file(cid, entry, checked, (offset, end))
                 if data is None and (copy := self._repair(cid, entry)) is not None:

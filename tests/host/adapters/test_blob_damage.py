@@ -23,6 +23,7 @@ from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.host.adapters import blob_check, blob_files
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.disk_space import allocated_bytes
+from meshd.network.blobs import disk_effects
 from meshd.network.blobs.disk_effects import perform_disk_effects
 from protocols.blob import Missing, Pending
 from protocols.cid import cid_of
@@ -87,6 +88,30 @@ def test_damage_at_the_end_is_reported_once_before_the_first_piece_is_sent(
     flip(store, CID, len(DATA) - 1)
     assert reply(store, 0) == reply(store, 0) == Missing(CID)
     assert reports == [CID] and store.is_lost(CID) and store.size(CID) is None
+
+
+@pytest.mark.parametrize("damaged", [0, 3 * SEGMENT_BYTES])
+def test_a_large_blob_is_sent_at_once_but_never_its_damaged_piece(
+    store: Any, monkeypatch: pytest.MonkeyPatch, damaged: int
+) -> None:
+    monkeypatch.setattr(disk_effects, "STREAMED_BYTES_MIN", len(DATA))
+    reports = reports_of(store)
+    assert store.verify(store.put(DATA))
+    flip(store, CID, damaged + 1)
+    for offset in range(0, damaged, SEGMENT_BYTES):
+        assert reply(store, offset).data == DATA[offset : offset + 1_000]
+    assert reply(store, damaged) == Missing(CID)
+    assert reports == [CID] and store.is_lost(CID)
+
+
+def test_a_large_blob_without_checksums_is_hashed_before_its_first_piece(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk_effects, "STREAMED_BYTES_MIN", len(DATA))
+    store.put(DATA)
+    store.ledger.entries[CID].checksums = None  # as after a restart
+    flip(store, CID, len(DATA) - 1)
+    assert reply(store, 0) == Missing(CID)
 
 
 def test_damage_during_a_transfer_is_found_in_its_own_segment(store: Any) -> None:
