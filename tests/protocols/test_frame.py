@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from itertools import pairwise
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -78,3 +80,27 @@ def test_the_longest_frame_passes_and_one_more_byte_does_not() -> None:
         encode_frame(bytes(FRAME_BYTES_MAX + 1))
     with pytest.raises(ValueError, match="not 0"):
         encode_frame(b"")
+
+
+@pytest.mark.parametrize("is_reused", [False, True])
+def test_a_frame_of_long_and_short_parts_survives_the_reuse_of_a_buffer(is_reused: bool) -> None:
+    payload = Random(1).randbytes(200_000)
+    decoder = FrameDecoder()
+    buffer = memoryview(bytearray(70_000))
+    frames = []
+    for part in cut(encode_frame(payload), [2, 9, 60_000, 60_001, 60_002, 130_000, 190_000]):
+        buffer[: len(part)] = part
+        frames += decoder.feed(buffer[: len(part)] if is_reused else part)
+    assert frames == [payload]
+
+
+def test_short_parts_of_a_frame_do_not_keep_their_messages_in_memory() -> None:
+    decoder = FrameDecoder()
+    decoder.feed(encode_frame(bytes(FRAME_BYTES_MAX))[:5])
+    tracemalloc.start()
+    try:
+        for size in (1, 20_000) * 10:
+            decoder.feed(memoryview(bytes(65_000))[:size])
+        assert tracemalloc.get_traced_memory()[0] < FRAME_BYTES_MAX
+    finally:
+        tracemalloc.stop()

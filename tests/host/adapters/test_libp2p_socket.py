@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 import trio
 from libp2p.io.exceptions import ConnectionClosedError
@@ -34,6 +36,18 @@ async def test_messages_arrive_in_order_however_they_are_cut(
                 for message in messages:
                     channel.send(message)
         writers.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("accepted", [0, 1, 2, 21, 22, 30, 41])
+async def test_messages_of_one_call_arrive_whole_wherever_the_socket_stops_accepting(
+    monkeypatch: pytest.MonkeyPatch, accepted: int
+) -> None:
+    monkeypatch.setattr(os, "writev", lambda end, parts: os.write(end, b"".join(parts)[:accepted]))
+    async with channel_pair() as (writer, reader), trio.open_nursery() as nursery:
+        nursery.start_soon(writer.send_backlog)
+        writer.send(b"one", memoryview(b"two"))
+        await expect(reader, [b"one", b"two"])
+        nursery.cancel_scope.cancel()
 
 
 async def test_an_incomplete_message_is_not_read() -> None:

@@ -9,7 +9,13 @@ import trio
 import trio.testing
 
 from meshd.host.adapters.libp2p.light_delay import LightDelayQueue
-from meshd.host.adapters.libp2p.stream import WRITE_BYTES_MAX, LinkLimits, LinkStream, StreamLost
+from meshd.host.adapters.libp2p.stream import (
+    RUN_WRITE_BYTES_MAX,
+    WRITE_BYTES_MAX,
+    LinkLimits,
+    LinkStream,
+    StreamLost,
+)
 from protocols.frame import RUN_FRAME_BYTES_MAX, FrameDecoder, encode_frame
 
 
@@ -95,6 +101,23 @@ async def test_frames_are_batched_into_full_writes(autojump_clock: trio.testing.
     assert FrameDecoder().feed(b"".join(writes)) == frames
     assert harness.link.counts.frames_out == 2000
     assert harness.peer.finished
+
+
+async def test_a_run_is_written_uncopied_in_long_writes_that_end_with_it(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    harness = StreamHarness()
+    frames = [bytes(range(256)) * 4_096, bytes(2 * WRITE_BYTES_MAX)]
+    for frame in frames:
+        harness.link.send(frame)
+    harness.link.close("done", gracefully=True)
+    await harness.ending()
+    writes = harness.peer.writes
+    rest = len(frames[0]) + 4 - WRITE_BYTES_MAX - RUN_WRITE_BYTES_MAX
+    sizes = [WRITE_BYTES_MAX, RUN_WRITE_BYTES_MAX, rest, WRITE_BYTES_MAX, WRITE_BYTES_MAX, 4]
+    assert [len(data) for data in writes] == sizes
+    assert memoryview(writes[1]).obj is frames[0]
+    assert FrameDecoder(len(frames[0])).feed(b"".join(writes)) == frames
 
 
 @pytest.mark.parametrize(

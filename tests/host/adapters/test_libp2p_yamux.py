@@ -17,8 +17,13 @@ from trio.testing import wait_all_tasks_blocked as settle
 
 from meshd.core import LinkDown, LinkUp
 from meshd.host.adapters.libp2p.dial import Libp2pStream
-from meshd.host.adapters.libp2p.secure_socket import NoiseChannel
-from meshd.host.adapters.libp2p.stream import YAMUX_STALL_S, LinkLimits, LinkStream
+from meshd.host.adapters.libp2p.secure_socket import DirectSocket, NoiseChannel
+from meshd.host.adapters.libp2p.stream import (
+    RUN_WRITE_BYTES_MAX,
+    YAMUX_STALL_S,
+    LinkLimits,
+    LinkStream,
+)
 from meshd.host.adapters.libp2p.yamux import (
     BACKLOG_BYTES_MAX,
     FRAME_BYTES_MAX,
@@ -140,11 +145,35 @@ async def test_a_peer_that_reads_no_replies_is_not_read() -> None:
         assert BACKLOG_BYTES_MAX <= len(session.channel.backlog) < BACKLOG_BYTES_MAX + 4_096
 
 
+async def test_a_long_write_takes_one_system_call_and_leaves_the_connection_readable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    calls: list[int] = []
+
+    def refuse(socket: DirectSocket, parts: list[bytes]) -> int:
+        calls.append(len(parts) // 2)
+        return 0
+
+    async with session_and_peer(OPEN + update(0, credit=1 << 20), reads=False) as (session, _, _):
+        stream = await session.accept_stream()
+        monkeypatch.setattr(DirectSocket, "send_nowait", refuse)
+        assert not stream.write_nowait(bytes(2 * RUN_WRITE_BYTES_MAX))
+        assert calls == [8]
+        assert RUN_WRITE_BYTES_MAX < len(session.channel.backlog) < BACKLOG_BYTES_MAX - 200_000
+
+
 async def test_a_write_keeps_to_the_window_and_the_next_sends_its_rest(
     autojump_clock: MockClock,
 ) -> None:
     def bodies() -> bytes:
-        return b"".join(frame[HEADER.size :] for frame in replies)
+        wire = b"".join(replies)
+        found = b""
+        while wire:
+            _, kind, _, _, length = HEADER.unpack_from(wire)
+            end = HEADER.size + (length if kind == FrameType.DATA else 0)
+            found += wire[HEADER.size : end]
+            wire = wire[end:]
+        return found
 
     large = Random(1).randbytes(FIRST_WINDOW_BYTES + 100)
     async with session_and_peer() as (session, peer, replies):

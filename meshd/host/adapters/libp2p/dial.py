@@ -77,7 +77,7 @@ class Libp2pStream:
         except MuxedStreamError as error:
             raise StreamLost from error
 
-    def write_nowait(self, data: bytes) -> bool:
+    def write_nowait(self, data: bytes | memoryview) -> bool:
         return self._muxed.write_nowait(data)
 
     async def drain(self) -> None:

@@ -66,10 +66,10 @@ class DirectSocket(TrioTCPStream):
                 break
         return b""
 
-    def send_nowait(self, data: bytes) -> int:
+    def send_nowait(self, parts: list[bytes]) -> int:
         """Send what the socket accepts at once, and return its size. `write` reports any error."""
         try:
-            return os.write(self._fileno(), data)
+            return os.writev(self._fileno(), parts)
         except OSError:
             return 0
 
@@ -120,9 +120,17 @@ class NoiseChannel:
         read = await (self._direct.receive() if self._direct else self._socket.read(RECEIVE_BYTES))
         if not read:
             raise ConnectionClosedError("the peer hung up")
-        data = memoryview(self._partial + read if self._partial else read)
-        size = len(data)
+        data = memoryview(read)
         messages = []
+        if partial := self._partial:  # Only the rest of that message is copied.
+            missing = LENGTH_BYTES - len(partial)
+            missing += partial[0] << 8 | (partial[1] if len(partial) > 1 else data[0])
+            self._partial += data[:missing]
+            if len(data) < missing:
+                return []
+            messages.append(self._plaintext_of(memoryview(self._partial)[LENGTH_BYTES:]))
+            data = data[missing:]
+        size = len(data)
         start = 0
         while (body := start + LENGTH_BYTES) <= size:
             end = body + (data[start] << 8 | data[start + 1])
@@ -146,15 +154,25 @@ class NoiseChannel:
             raise ConnectionClosedError("the peer sent an empty message")
         return plaintext
 
-    def send(self, plaintext: bytes) -> None:
-        """Send one message of up to `PLAIN_BYTES_MAX`, or add it to `backlog`. It never waits."""
+    def send(self, *plaintexts: bytes | memoryview) -> None:
+        """Send messages of up to `PLAIN_BYTES_MAX` with one system call, without ever waiting.
+
+        Whatever the socket does not accept is added to `backlog`.
+        """
         if not self._is_sending:
             return
-        encrypted = self._encrypt(None, plaintext)
-        data = len(encrypted).to_bytes(LENGTH_BYTES, "big") + encrypted
-        sent = self._direct.send_nowait(data) if self._direct and not self.backlog else 0
-        if sent < len(data):
-            self.backlog += data[sent:]
+        parts: list[bytes] = []
+        unsent = 0
+        for plaintext in plaintexts:
+            encrypted = self._encrypt(None, plaintext)
+            size = len(encrypted)
+            parts += (size.to_bytes(LENGTH_BYTES, "big"), encrypted)
+            unsent += LENGTH_BYTES + size
+        sent = self._direct.send_nowait(parts) if self._direct and not self.backlog else 0
+        if sent < unsent:
+            for part in parts:
+                self.backlog += memoryview(part)[max(0, sent) :]
+                sent -= len(part)
             self._filled.unpark()
 
     async def drain(self) -> None:

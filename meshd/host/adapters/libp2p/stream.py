@@ -30,6 +30,12 @@ WRITE_BYTES_MAX = 65_507
 A Noise message holds 65,519 bytes of plaintext, of which the yamux header takes 12.
 """
 
+RUN_WRITE_BYTES_MAX = WRITE_BYTES_MAX + 7 * 65_519
+"""Maximum size of one write within a frame that carries a run: eight Noise messages.
+
+Other frames must wait for the end of that frame anyway, so the larger write delays none.
+"""
+
 SPLIT_BYTES_MIN = 8 << 10
 """Size from which the frames that find a link idle are sent in at least two writes.
 
@@ -77,7 +83,7 @@ class DirectStream(Protocol):
             True as soon as `consume` returns False, or False once the peer has closed its side.
         """
 
-    def write_nowait(self, data: bytes) -> bool:
+    def write_nowait(self, data: bytes | memoryview) -> bool:
         """Begin a write, and return whether it is complete. If not, the caller awaits `drain`."""
 
     async def drain(self) -> None:
@@ -100,7 +106,7 @@ class LinkLimits:
     held_frames_max: int = 16_384
     held_bytes_max: int = 16_777_216
     write_seconds_max: float = 15.0
-    """Timeout for one write, after which the link is closed."""
+    """Timeout for each `WRITE_BYTES_MAX` of a write, after which the link is closed."""
     close_seconds_max: float = 1.0
     """Time allowed for sending the queued frames when a link is closed gracefully."""
     silence_s: float = 5.0
@@ -231,7 +237,8 @@ class LinkStream:
         with self._sending:
             while self._outbox or self.code is None:
                 if self._outbox:
-                    await self._send_batch(WRITE_BYTES_MAX)
+                    run_bytes = min(self._outbox.run_bytes, RUN_WRITE_BYTES_MAX)
+                    await self._send_batch(max(WRITE_BYTES_MAX, run_bytes))
                     continue
                 self._free_at = None
                 await self._idle_writer.park()
@@ -247,7 +254,7 @@ class LinkStream:
         batch, frames = self._outbox.take(bytes_max)
         if rate_bps is not None:
             await self._pace(len(batch) * 8 / rate_bps)
-        if self._stream.write_nowait(batch) or await self._drain():
+        if self._stream.write_nowait(batch) or await self._drain(len(batch)):
             self.counts.bytes_out += len(batch)
             self.counts.frames_out += frames
 
@@ -258,11 +265,11 @@ class LinkStream:
         self._free_at = begin + transmission_s
         await trio.sleep_until(self._free_at)
 
-    async def _drain(self) -> bool:
+    async def _drain(self, size: int) -> bool:
         """Wait for a blocked write, and return whether it succeeded. If not, the link ends."""
         started = trio.current_time()
         try:
-            with trio.fail_after(self._limits.write_seconds_max):
+            with trio.fail_after(self._limits.write_seconds_max * max(1, size // WRITE_BYTES_MAX)):
                 await self._stream.drain()
                 return True
         except trio.TooSlowError:

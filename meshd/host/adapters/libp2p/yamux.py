@@ -35,10 +35,10 @@ UNREAD_PER_PEER_MAX = 4 << 20
 SESSION_STREAMS_MAX = 64
 """Maximum number of streams of a session, including those that wait for a handler or a refusal."""
 
-BACKLOG_BYTES_MAX = 256 << 10
+BACKLOG_BYTES_MAX = 768 << 10
 """Number of unsent bytes at which a connection is no longer read.
 
-Streams add at most one message, so only a peer that does not read our replies can reach it.
+Streams add at most one frame of 512 KiB, so only a peer that ignores our replies can reach it.
 """
 
 FRAMES_A_TURN = 64

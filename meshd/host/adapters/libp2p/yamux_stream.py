@@ -10,8 +10,13 @@ import trio
 from libp2p.abc import IMuxedStream
 from libp2p.stream_muxer.exceptions import MuxedStreamEOF, MuxedStreamError, MuxedStreamReset
 
-from meshd.host.adapters.libp2p.secure_socket import NoiseChannel
-from meshd.host.adapters.libp2p.stream import READ_BYTES_MAX, WRITE_BYTES_MAX, YAMUX_STALL_S
+from meshd.host.adapters.libp2p.secure_socket import PLAIN_BYTES_MAX, NoiseChannel
+from meshd.host.adapters.libp2p.stream import (
+    READ_BYTES_MAX,
+    RUN_WRITE_BYTES_MAX,
+    WRITE_BYTES_MAX,
+    YAMUX_STALL_S,
+)
 from protocols.transfer_budget import DEFAULT_BUDGET
 
 HEADER = struct.Struct("!BBHII")
@@ -212,7 +217,7 @@ class YamuxStream(IMuxedStream):
         if not self.write_nowait(data):
             await self.drain()
 
-    def write_nowait(self, data: bytes) -> bool:
+    def write_nowait(self, data: bytes | memoryview) -> bool:
         """Begin a write, and return whether it is complete. If not, the caller awaits `drain`."""
         self._unsent = memoryview(bytes(self._unsent) + data if self._unsent else data)
         return self._send_unsent()
@@ -244,8 +249,14 @@ class YamuxStream(IMuxedStream):
             return False
         channel = self._channel
         while self._unsent and self.send_window and not channel.backlog:
-            size = min(len(self._unsent), self.send_window, WRITE_BYTES_MAX)
-            channel.send(HEADER.pack(0, FrameType.DATA, 0, self._id, size) + self._unsent[:size])
+            size = min(len(self._unsent), self.send_window, RUN_WRITE_BYTES_MAX)
+            data = self._unsent[:size]
+            messages: list[bytes | memoryview] = [
+                HEADER.pack(0, FrameType.DATA, 0, self._id, size) + data[:WRITE_BYTES_MAX]
+            ]
+            for start in range(WRITE_BYTES_MAX, size, PLAIN_BYTES_MAX):
+                messages.append(data[start : start + PLAIN_BYTES_MAX])
+            channel.send(*messages)
             self._unsent = self._unsent[size:]
             self.send_window -= size
         return not (self._unsent or channel.backlog)
