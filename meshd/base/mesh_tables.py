@@ -65,6 +65,7 @@ class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     labels: Labels | UnsetType = UNSET
     """The labels by which a job or a service can select these nodes."""
     transfer_memory_mb: TransferMemory | UnsetType = UNSET
+    throughput_bps: LinkRate | UnsetType = UNSET
 
 
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

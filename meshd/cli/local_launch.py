@@ -37,6 +37,7 @@ INHERITED = (
     "accelerator",
     "blobs_max_mb",
     "transfer_memory_mb",
+    "throughput_bps",
     "log_json",
 )
 """Settings that the local daemons take from `MESHD_*` variables.

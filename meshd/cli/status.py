@@ -72,6 +72,7 @@ def status(home: Home = None, json: Json = False) -> None:
             ("links", f"{_link_counts(answer)}; {_members(answer)}"),
             ("work", _work(answer)),
             *_memory(answer),
+            *_transfer_memory(answer),
             *([("sandbox", describe_sandbox(answer["sandbox"]))] if "sandbox" in answer else []),
             ("power", _power(answer["power"])),
             ("jobs", jobs or "none"),
@@ -199,6 +200,15 @@ def _memory(answer: dict[str, Any]) -> list[tuple[str, str]]:
         return []
     source = "set by --memory" if answer["memory_configured"] else "the machine's or container's"
     return [("memory", f"{answer['memory_mb']:,} MB ({source})")]
+
+
+def _transfer_memory(answer: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the row with the transfer budget, which releases up to 0.9.0 do not report."""
+    if "transfer_memory_mb" not in answer:
+        return []
+    is_set = answer["transfer_memory_configured"]
+    source = "set by --transfer-memory-mb" if is_set else "the default for its links and memory"
+    return [("transfers", f"{answer['transfer_memory_mb']:,} MiB of memory ({source})")]
 
 
 def _power(power: dict[str, Any] | None) -> str:

@@ -121,7 +121,10 @@ SETTINGS: dict[str, Any] = {
     "pass_tolerance": "Dial and use the link of a pass for this long before and after its "
     "predicted time, at most 5m; 0s keeps links exactly to the plan. Default: 3m.",
     "transfer_memory_mb": "Memory budget that sizes the windows of transfers, such as 2G, or in "
-    "MiB. Full buffers take a multiple of it. Default: 64, which is also the minimum.",
+    "MiB. Full buffers take a multiple of it. Default: from 64 to 2048, as the planned links "
+    "need.",
+    "throughput_bps": "Data rate that this node can sustain, such as 10Gb/s. It only sizes the "
+    "default of --transfer-memory-mb, and limits no link. Default: 4Gb/s.",
     "blobs_max_mb": "Disk space for stored files (blobs), such as 20G, or in MiB. Default: half "
     "of the space that would be free without them, and at least 2048.",
     "files_max_age": "Remove this node's published files at this age, such as 30d. Default: never.",
@@ -213,7 +216,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 def _option(key: str, hint: Any, help: str) -> Any:
     """Declare the option for a setting. `load_config` checks its value and supplies its default."""
     kind = next((each for each in (bool, int, float) if hint in (each, each | None)), str)
-    if key.endswith("_mb"):  # A size may have a unit, as in 2G.
+    if key.endswith(("_mb", "_bps")):  # A size or a rate may have a unit, as in 2G.
         kind = str
     name = key.replace("_", "-")
     flag = f"--{name}/--no-{name}" if kind is bool else f"--{name}"

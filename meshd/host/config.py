@@ -35,7 +35,11 @@ from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
 from protocols.errors import InputError
 from protocols.jobspec import Accelerator
-from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
+from protocols.transfer_budget import (
+    DAEMON_THROUGHPUT_BPS,
+    TRANSFER_MEMORY_MB,
+    TRANSFER_MEMORY_MB_MAX,
+)
 from protocols.types import HOUR, MINUTE
 
 JOIN_VARIABLE = "MESHD_JOIN"
@@ -278,11 +282,16 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Path of a file in which to record all events for `meshsim replay`. Disabled by default."""
     record_max_mb: Annotated[int, Meta(ge=1)] = 1_024
     """File size in MB at which recording stops."""
-    transfer_memory_mb: Annotated[int, Meta(ge=TRANSFER_MEMORY_MB, le=TRANSFER_MEMORY_MB_MAX)] = (
-        TRANSFER_MEMORY_MB
-    )
+    transfer_memory_mb: (
+        Annotated[int, Meta(ge=TRANSFER_MEMORY_MB, le=TRANSFER_MEMORY_MB_MAX)] | None
+    ) = None
     """Memory budget for data in flight, in MiB, from which all windows of transfers are derived.
-    A daemon whose buffers are all full uses a multiple of it.
+    A daemon whose buffers are all full uses a multiple of it. By default it follows from the
+    planned links, `throughput_bps` and the memory, and is between 64 and 2,048.
+    """
+    throughput_bps: Annotated[float, Meta(ge=1, le=1e15)] = DAEMON_THROUGHPUT_BPS
+    """Data rate that this node can sustain, such as `10Gb/s`. It only sizes the default of
+    `transfer_memory_mb`, and limits no link.
     """
 
     @property

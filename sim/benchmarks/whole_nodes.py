@@ -13,6 +13,7 @@ from functools import partial
 from meshd.core import RunShard, SendFrame
 from meshd.network.blobs.paths import MULTIPATH_BYTES_MIN
 from meshd.orbits.contacts import ContactPlan
+from meshd.orbits.contacts.planned_links import links_in_plan
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec, Limits, ShardSpec
@@ -70,6 +71,7 @@ class WholeNodeRun:
             check_invariants=False,
             has_flows=True,
             transfer_memory_mb=workload.transfer_memory_mb,
+            planned_links=links_in_plan(self._plan),
         )
         self.world = _BenchmarkWorld(seed, self._plan, options)
         if self.world.flows and workload.input_bytes >= MULTIPATH_BYTES_MIN:

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 from random import Random
 
 from protocols.errors import InputError
-from protocols.transfer_budget import TRANSFER_MEMORY_MB
 from protocols.types import HOUR, SECOND, Duration, Instant
 from sim.benchmarks.constellation import CITIES, SATELLITES
 from sim.engine.random_streams import random_stream
@@ -64,8 +63,8 @@ class PlacementWorkload:
     """Whether meshd's nodes advertise their speeds. If not, each advertises speed 1."""
     learning_ns: Duration = 0
     """Time by which the warm-up is extended, so that coordinators can learn from run times."""
-    transfer_memory_mb: int = TRANSFER_MEMORY_MB
-    """The memory of each whole node for data in flight. The models have no windows."""
+    transfer_memory_mb: int | None = None
+    """Each whole node's memory for data in flight, or None to derive it. Models have no windows."""
 
     def with_inputs_of(self, size_bytes: int) -> PlacementWorkload:
         """Return this workload with inputs of another size, and outputs that are no larger."""

@@ -124,7 +124,7 @@ TransferMemory = Annotated[
         min=TRANSFER_MEMORY_MB,
         max=TRANSFER_MEMORY_MB_MAX,
         help="Memory of each whole node for data in flight, in MiB. It needs --whole. "
-        f"Default: {TRANSFER_MEMORY_MB}.",
+        "Default: as much as the node's links need, up to 2048.",
     ),
 ]
 
@@ -238,7 +238,7 @@ def _with_memory(
     """Return a workload whose nodes have the budget of `--transfer-memory-mb`, if it is given."""
     if memory_mb and not whole:
         fail("--transfer-memory-mb needs --whole, because the models have no windows", EXIT_USAGE)
-    return replace(workload, transfer_memory_mb=memory_mb or TRANSFER_MEMORY_MB)
+    return replace(workload, transfer_memory_mb=memory_mb)
 
 
 def _collect(results: Iterable[list[PolicyRun]], total: int) -> list[PolicyRun]:

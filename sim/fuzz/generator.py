@@ -59,7 +59,7 @@ from sim.faults.registry import (
     sample_faults,
 )
 from sim.fuzz.applications import application_actions
-from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets
+from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets, with_smallest_budget
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED, with_backfill, with_cluster
 from sim.fuzz.fleet_services import with_fleet_service
@@ -147,6 +147,8 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         scenario = with_recovery_time(scenario)
     if seed % CLUSTER_FIRST_SEED >= BUDGETS_FIRST_SEED:
         scenario = with_budgets(random_stream(seed, "budgets"), scenario)
+    else:
+        scenario = with_smallest_budget(scenario)
     if seed % CLUSTER_FIRST_SEED >= RESIDENTS_FIRST_SEED and seed < CHAIN_SEEDS.start:
         scenario = with_residents(random_stream(seed, "residents"), scenario)
         scenario = with_fleet_changes(random_stream(seed, "fleet changes"), scenario)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from msgspec import UNSET, UnsetType
@@ -12,7 +13,7 @@ from meshd.orbits.sky.sky import Kind
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
-from protocols.transfer_budget import TRANSFER_MEMORY_MB
+from protocols.transfer_budget import PlannedLink, derive_memory_mb
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import Hardware, NodeRules, Scenario
 from sim.scenario.topology import Topology
@@ -51,7 +52,15 @@ class Computer(NamedTuple):
     speed: float = 1.0
     storage: Storage = Storage()
     labels: tuple[str, ...] = ()
-    transfer_memory_mb: int = TRANSFER_MEMORY_MB
+    transfer_memory_mb: int | None = None
+    """The memory budget for data in flight that the scenario sets, or None to derive it."""
+    throughput_bps: float | None = None
+    """The data rate for which a derived budget is sized at most, or None for any."""
+
+    def budget_mb(self, links: Iterable[PlannedLink]) -> int:
+        """Return the memory budget for data in flight of a node with these planned links."""
+        derived_mb = derive_memory_mb(links, self.throughput_bps, self.memory_mb)
+        return self.transfer_memory_mb or derived_mb
 
     def work_policy(self, craft: Spacecraft | None = None) -> WorkPolicy:
         """Return the policy of a node whose owner has configured this size and speed.
@@ -77,7 +86,8 @@ def default_computer(node: NodeRules, kind: Kind) -> Computer:
         node.memory_mb or 0,
         node.speed,
         Storage().with_keys_of(node),
-        transfer_memory_mb=node.transfer_memory_mb or TRANSFER_MEMORY_MB,
+        transfer_memory_mb=node.transfer_memory_mb or None,
+        throughput_bps=node.throughput_bps or None,
     )
 
 
@@ -99,5 +109,6 @@ def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
                 before.storage.with_keys_of(table),
                 before.labels if table.labels is UNSET else table.labels,
                 table.transfer_memory_mb or before.transfer_memory_mb,
+                table.throughput_bps or before.throughput_bps,
             )
     return computers

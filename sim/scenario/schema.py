@@ -195,9 +195,15 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate_lifetime: str | UnsetType = UNSET
     """Time after the start at which the certificates end (heap driver only). Default: never."""
     transfer_memory_mb: TransferMemory | UnsetType = UNSET
-    """Memory for data in flight on each node, in mebibytes, which sizes all windows. Default: 64.
+    """Memory for data in flight on each node, in mebibytes, which sizes all windows.
 
-    A link uses the smaller budget of its two ends.
+    By default it follows from the node's planned links, `throughput_bps` and `memory_mb`, and is
+    between 64 and 2,048. A link uses the smaller budget of its two ends.
+    """
+    throughput_bps: LinkRate | UnsetType = UNSET
+    """Data rate that each node can sustain. Default: unlimited, whereas a real daemon has 4 Gb/s.
+
+    It only sizes the default of `transfer_memory_mb`, and limits no link.
     """
 
     @property

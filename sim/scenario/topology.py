@@ -29,6 +29,7 @@ from meshd.orbits.contacts import (
 from meshd.orbits.contacts.booking_check import with_bookings
 from meshd.orbits.contacts.link_policy import routing_of
 from meshd.orbits.contacts.plan_builder import unusable_laser_warnings
+from meshd.orbits.contacts.planned_links import PlannedLinks, links_in_plan, links_in_sky
 from meshd.orbits.contacts.starvation import starvation_warnings
 from meshd.orbits.sky import Kind, Sky, parse_duration, sky_from_preset
 from meshd.orbits.sky.presets import stacking_warnings
@@ -129,6 +130,13 @@ class Topology:
     def selectable(self) -> Sequence[str] | Sky:
         """The nodes that a scenario may name, as `select_nodes` takes them."""
         return self.sky if self.is_lazy and self.sky else self.names
+
+    @property
+    def planned_links(self) -> PlannedLinks:
+        """The links that size each node's transfer budget. Cables are not planned."""
+        if self.sky and self.policy:
+            return links_in_sky(self.sky, self.policy)
+        return links_in_plan(self.plan) if self.plan else lambda name: ()
 
     @property
     def cabled(self) -> list[tuple[str, str]]:

@@ -89,7 +89,7 @@ RULES = (
         "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
         " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
         " node.placement node.memory_mb hardware node.start_charge node.start_temperature_k"
-        f" node.transfer_memory_mb {_storage_keys('node')}",
+        f" node.transfer_memory_mb node.throughput_bps {_storage_keys('node')}",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",
     ),
@@ -162,6 +162,16 @@ RULES = (
         "start-resident.fails_after update-resident.fails_after",
         lambda use: use.table.behaviour == "good",
         "the program's behaviour is good",
+    ),
+    Rule(
+        "node.throughput_bps hardware.throughput_bps",
+        lambda use: use.table.transfer_memory_mb or use.scenario.node.transfer_memory_mb,
+        "it only sizes the default of transfer_memory_mb, which is set",
+    ),
+    Rule(
+        "node.throughput_bps hardware.throughput_bps",
+        lambda use: use.sky is None and not use.scenario.contacts,
+        "it only sizes transfer_memory_mb for planned links, and the scenario has none",
     ),
     Rule("truth.interruption", lambda use: not use.table.interrupted, "truth.interrupted is 0"),
     Rule("truth.catalog", lambda use: not use.has_stations, "the scenario has no stations"),

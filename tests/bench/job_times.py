@@ -10,6 +10,8 @@ from rich.console import Console
 from rich.table import Table
 
 from meshd.host.offline import OfflineSource
+from meshd.orbits.contacts.planned_links import links_in_sky
+from protocols.transfer_budget import DAEMON_THROUGHPUT_BPS, derive_memory_mb
 from sim.benchmarks.layout import layout_of
 from sim.benchmarks.scoreboard import FIRST_HELD_OUT_SEED, ORACLE, OURS, WHOLE_NODES, run_all
 from sim.benchmarks.workloads import WORKLOADS, PlacementWorkload
@@ -30,10 +32,19 @@ def show(console: Console) -> None:
 
 def show_large_inputs(console: Console) -> None:
     for workload, seeds in ((WORKLOAD, LARGE_INPUTS_SEEDS), (HOT_SPOT, LARGE_INPUTS_SEEDS[:1])):
-        sized = replace(workload, transfer_memory_mb=2048)
-        console.print(_table(f"workload {workload.name}", LARGE_INPUTS_CONSTELLATION, sized, seeds))
-    title = f"workload {WORKLOAD.name}, default memory"
-    console.print(_table(title, LARGE_INPUTS_CONSTELLATION, WORKLOAD, LARGE_INPUTS_SEEDS[:1]))
+        title = f"workload {workload.name}"
+        console.print(_table(title, LARGE_INPUTS_CONSTELLATION, workload, seeds))
+    memory_mb = _daemon_memory_mb(LARGE_INPUTS_CONSTELLATION)
+    sized = replace(WORKLOAD, transfer_memory_mb=memory_mb)
+    title = f"workload {WORKLOAD.name}, a daemon's {memory_mb:,} MiB"
+    console.print(_table(title, LARGE_INPUTS_CONSTELLATION, sized, LARGE_INPUTS_SEEDS))
+
+
+def _daemon_memory_mb(constellation: str) -> int:
+    """Return the default transfer memory of a satellite's daemon on a machine with ample memory."""
+    study = open_study(OfflineSource(constellation, None, None, []))
+    links = links_in_sky(study.sky, study.policy)(study.sky.names[0])
+    return derive_memory_mb(links, DAEMON_THROUGHPUT_BPS, 0)
 
 
 def _table(

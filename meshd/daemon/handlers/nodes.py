@@ -111,6 +111,8 @@ class NodesApi:
             slots=context.config.slots,
             memory_mb=node.config.work.memory_mb,
             memory_configured=node.config.work.is_memory_configured,
+            transfer_memory_mb=node.config.transfer_memory_mb,
+            transfer_memory_configured=context.config.transfer_memory_mb is not None,
             kinds=list(node.config.work.kinds),
             sandbox=sandbox_status(context.sandbox),
             accepts_remote_jobs=context.config.accepts_remote_jobs,

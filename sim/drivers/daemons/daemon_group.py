@@ -193,7 +193,7 @@ class LocalDaemonGroup:
             craft="none" if craft is None else craft.name,
             allow_command=self._environment.options.allow_commands,
             allow_takeover=True,
-            **daemon_settings(_hardware_of(name, computer)),
+            **daemon_settings(_hardware_of(name, computer, setting)),
         )
         if isinstance(self._environment, RealEnvironment):
             # Loopback works at all times, but this driver's true passes are those of the plan.
@@ -390,7 +390,7 @@ def _held_by(daemon: Daemon) -> tuple[PacketId, ...]:
     return (*packets_held_by(daemon.node), *(offer.packet for offer in offers))
 
 
-def _hardware_of(name: str, computer: Computer) -> Hardware:
+def _hardware_of(name: str, computer: Computer, setting: Topology) -> Hardware:
     """Return the one table that gives a daemon the computer of a scenario's node."""
     blobs_max_bytes, files, results = computer.storage
     return Hardware(
@@ -404,7 +404,7 @@ def _hardware_of(name: str, computer: Computer) -> Hardware:
         results_max_age=f"{results.age_ns / SECOND:f}s" if results.age_ns else UNSET,
         results_max_mb=results.size_bytes >> 20 or UNSET,
         labels=computer.labels,
-        transfer_memory_mb=computer.transfer_memory_mb,
+        transfer_memory_mb=computer.budget_mb(setting.planned_links(name)),
     )
 
 

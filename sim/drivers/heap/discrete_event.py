@@ -18,7 +18,6 @@ from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
-from protocols.transfer_budget import TRANSFER_MEMORY_MB
 from protocols.types import Instant, JobId
 from sim.drivers.heap.file_client import FileClient
 from sim.drivers.heap.history_clients import HistoryClients
@@ -551,7 +550,9 @@ def _options_of(scenario: Scenario, setting: Topology, mode: Mode) -> WorldOptio
         truth=setting.truth,
         clock_errors_ns=setting.clock_errors_ns,
         certificate_lifetime_ns=node.certificate_lifetime_ns,
-        transfer_memory_mb=node.transfer_memory_mb or TRANSFER_MEMORY_MB,
+        transfer_memory_mb=node.transfer_memory_mb or None,
+        throughput_bps=node.throughput_bps or None,
+        planned_links=setting.planned_links,
     )
 
 
@@ -569,6 +570,7 @@ def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
     """Add a host for each node of a topology that the world does not have yet."""
     craft = craft_of(scenario, setting.folder)
     computers = computers_of(scenario, setting)
+    links_of = setting.planned_links
     has_residents = may_do(scenario, setting.folder, StartResidentAction)
     for name, kind in zip(setting.names, setting.kinds, strict=True):
         computer = computers[name]
@@ -580,9 +582,8 @@ def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
         if name not in world.hosts:
             site = name if setting.is_site(name) else ""
             host = world.add(name, site, work, computer.speed)
-            host.config = replace(
-                host.config, labels=computer.labels, transfer_memory_mb=computer.transfer_memory_mb
-            )
+            budget_mb = computer.budget_mb(links_of(site))
+            host.config = replace(host.config, labels=computer.labels, transfer_memory_mb=budget_mb)
             world.set_storage(name, *computer.storage)
 
 

@@ -273,6 +273,10 @@ class DaemonStatus(DaemonIdentity):
     """Memory that shards may reserve on the node, in mebibytes."""
     memory_configured: bool
     """Whether `meshd up --memory` has set that size. If not, it is the machine's or container's."""
+    transfer_memory_mb: int
+    """The node's memory budget for data in flight, in mebibytes."""
+    transfer_memory_configured: bool
+    """Whether a setting or a simulation gives that budget. If not, the daemon has derived it."""
     kinds: list[str]
     """The kinds of shard that the node runs: `onnx` and `wasm` if their runtimes are installed,
     and `command` if it is allowed."""
