@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import msgspec
 
 from protocols.appended import shortened
 from protocols.blob import BlobMessage
-from protocols.bounds import PACKET_TAIL_BYTES_MAX, ROUTED_HEADER_BYTES_MAX
+from protocols.bounds import PACKET_TAIL_BYTES_MAX, PAYLOAD_BYTES_MAX, ROUTED_HEADER_BYTES_MAX
 from protocols.children import ChildMessage
 from protocols.client import BlobStreamMessage, JobStreamMessage
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
@@ -23,7 +24,10 @@ from protocols.forward import (
     RoutedPacket,
     RuleValue,
     Undelivered,
+    is_run,
+    payload_bytes_max,
 )
+from protocols.frame import FRAME_BYTES_MAX
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.guard import GuardMessage
 from protocols.health import HealthNotice
@@ -123,7 +127,9 @@ class LinkCodec(Codec[LinkMessage]):
         return self._encoder.encode((Packet.__struct_config__.tag, *known, *tail))
 
     def decode(self, data: bytes) -> LinkMessage:
-        message = super().decode(data)
+        message = (
+            self._decode_large(data) if len(data) > PAYLOAD_BYTES_MAX else super().decode(data)
+        )
         if type(message) is RoutedPacket and (
             len(data) - len(message.payload) > ROUTED_HEADER_BYTES_MAX
         ):
@@ -137,6 +143,31 @@ class LinkCodec(Codec[LinkMessage]):
             reason = f"a packet has more than {PACKET_TAIL_BYTES_MAX} bytes of unknown fields"
             raise ProtocolError("bad-message", reason)
         return ExtendedPacket(*known, tail=tuple(item.copy() for item in tail))
+
+    def _decode_large(self, data: bytes) -> LinkMessage:
+        """Decode a frame that may exceed the limits which apply to everything but runs.
+
+        Raises:
+            BrokenProtocol: "bad-message" if it exceeds `FRAME_BYTES_MAX`, and is not a run.
+        """
+        if len(data) <= FRAME_BYTES_MAX:
+            message = super().decode(data)
+            if isinstance(message, Packet) and is_run(message) and not _is_valid_run(message):
+                reason = f"a packet has a payload of more than {PAYLOAD_BYTES_MAX} bytes"
+                raise ProtocolError("bad-message", reason)
+            return message
+        # `_reason` would decode the frame without bounds, which can take many times its size.
+        with suppress(*MALFORMED):
+            run = self._decoder.decode(data)
+            run_bytes = len(run.payload) if isinstance(run, Packet) and _is_valid_run(run) else 0
+            if len(data) - run_bytes <= FRAME_BYTES_MAX:
+                return run
+        reason = f"a frame of {len(data)} bytes is no run; at most {FRAME_BYTES_MAX} are taken"
+        raise BrokenProtocol("bad-message", reason)
+
+
+def _is_valid_run(packet: Packet) -> bool:
+    return is_run(packet) and payload_bytes_max(packet) > PAYLOAD_BYTES_MAX
 
 
 _ACCEPTED_TAG = Accepted.__struct_config__.tag

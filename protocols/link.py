@@ -17,7 +17,10 @@ PROTOCOL = "/meshd/link/1.0.0"
 VERSION = 5
 """Version of the link protocol. A link is refused unless both ends have the same version."""
 
-FEATURES = ("bye",)
+RUNS_FEATURE = "runs"
+"""The link feature of a node that accepts the large packets which carry runs of a blob's pieces."""
+
+FEATURES = ("bye", RUNS_FEATURE)
 """The optional link features that this release advertises in every `Hello`.
 
 Features are negotiated by name, so adding one does not require a new protocol version.

@@ -182,7 +182,9 @@ LINKS = (
         "meshd.scheduler.placement:LASTING_HOLD_MAX_NS",
         "ns",
     ),
-    Limit("size of one frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"),
+    Limit("size of one frame, except for a run", "protocols:FRAME_BYTES_MAX", "bytes"),
+    Limit("run of a blob's pieces in one packet", "protocols:RUN_BYTES_MAX", "bytes"),
+    Limit("size of a frame with a run", "protocols:RUN_FRAME_BYTES_MAX", "bytes", "frame-too-long"),
     Limit(
         "links of one daemon",
         "meshd.host.adapters:TransportLimits.links_max",

@@ -16,7 +16,7 @@ from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import REUSE_NS, THIN_BPS, bottleneck_bps
 from meshd.routing.router import Router
 from meshd.routing.tolerances import MULTIPATH
-from protocols.blob import FetchState, Want
+from protocols.blob import FetchState, Want, WantRun
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, NodeId
 
@@ -80,7 +80,7 @@ class _Turn:
     sending: int = 0
     """Number of pieces that have been released, and that the first hop has not acknowledged."""
     held: dict[int, Want] = field(default_factory=dict)
-    """The requests that wait, each for one piece, by offset."""
+    """The requests that wait, each for one piece or run, by offset."""
 
     @property
     def neighbour(self) -> NodeId | None:
@@ -123,11 +123,10 @@ class Turns:
         if turn.link is None and not turn.held:
             return False
         end = want.offset + want.length
-        for offset in range(want.offset, end, CHUNK_BYTES_MAX):
+        step = want.length if isinstance(want, WantRun) else CHUNK_BYTES_MAX
+        for offset in range(want.offset, end, step):
             self._held += offset not in turn.held
-            turn.held[offset] = Want(
-                want.cid, offset, min(CHUNK_BYTES_MAX, end - offset), want.avoid
-            )
+            turn.held[offset] = type(want)(want.cid, offset, min(step, end - offset), want.avoid)
         self._waiting[turn] = None
         return True
 
@@ -157,11 +156,11 @@ class Turns:
             turn.sending += 1
             self._sending[turn] = None
 
-    def on_sent(self, peer: NodeId, cid: Cid) -> None:
-        """Count a piece that the first hop has acknowledged, or that was lost."""
+    def on_sent(self, peer: NodeId, cid: Cid, pieces: int) -> None:
+        """Count pieces that the first hop has acknowledged, or that were lost."""
         if (turn := self._turns.get((peer, cid))) is not None and turn.sending:
-            self.progress += 1
-            turn.sending -= 1
+            self.progress += pieces
+            turn.sending = max(0, turn.sending - pieces)
             if not turn.sending:
                 del self._sending[turn]
 

@@ -177,6 +177,8 @@ class FlowControl:
             lane.on_answer(custody.sent_at, custody.ahead_bytes, frame_bytes(packet), now)
         if packet.priority is not Priority.BULK:
             self._router.local_health.on_late_answer(late_ns)
+        elif custody.tries == 1:
+            lane.on_crossed(custody.ahead_bytes + frame_bytes(packet), now - custody.sent_at)
 
     def on_busy(self, node: NodeId, custody: Custody, delay_ns: Duration, now: Instant) -> None:
         """Schedule the retry of a packet that a neighbour has refused as "busy".

@@ -7,8 +7,11 @@ source's. The rate comes from the plan, and from the acknowledgements if those c
 
 from __future__ import annotations
 
+import math
+
 from meshd.base.waits import Pace
 from meshd.network.forwarding.fair_queue import FairQueue, Flow
+from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.forward import Packet
 from protocols.priority import Priority
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
@@ -59,6 +62,9 @@ If a pause in the load made it forget, the next burst would flood the link with 
 
 SMOOTHING = 4
 """Number of late acknowledgements over which the estimate of a lane's rate follows them."""
+
+PROOF_DECAY = 1.125
+"""Factor by which each slower acknowledgement lowers the rate that a lane has proven."""
 
 HEADER_BYTES = 210
 """Typical size of a packet's frame without its payload and its lists of nodes."""
@@ -148,6 +154,8 @@ class Lane:
         """The size of the payloads in flight and in the queue."""
         self.measured_byte_ns = 0.0
         """The time that a byte has lately taken, or 0 if nothing contradicts the plan."""
+        self.proven_byte_ns = math.inf
+        """The least time in which a byte has lately crossed, which bounds the rate from below."""
         self.answered: tuple[Instant, Instant] | None = None
         """The times at which the latest acknowledged packet was sent and acknowledged."""
         self.repeated_bytes: int = 0
@@ -180,6 +188,8 @@ class Lane:
             return False
         if self._link.has_packets_max(self._priority):
             return True
+        if size_bytes > 2 * CHUNK_BYTES_MAX:  # Headers must not keep a window's last run out.
+            size_bytes -= CHUNK_BYTES_MAX
         flight_bytes = self.flight_bytes + size_bytes
         if flight_bytes <= FLIGHT_BYTES_MAX and flight_bytes * self.byte_ns <= ALLOWANCE_NS:
             return False  # No window is that small, so it need not be computed.
@@ -206,6 +216,11 @@ class Lane:
         """Return the transmission time that the window should hold."""
         link = self._link
         return link.round_trip_ns + self._answer_ns() + link.pace.stretch(ALLOWANCE_NS)
+
+    def on_crossed(self, crossed_bytes: int, delay_ns: Duration) -> None:
+        """Record that a packet and those ahead of it were acknowledged within `delay_ns`."""
+        sample_ns = max(1, delay_ns) / crossed_bytes
+        self.proven_byte_ns = min(sample_ns, self.proven_byte_ns * PROOF_DECAY)
 
     def may_learn(self, delay_ns: Duration) -> bool:
         """Return whether an acknowledgement could change the rate. Most punctual ones cannot."""
