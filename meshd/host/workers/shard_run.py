@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import shutil
 import stat
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
@@ -22,6 +21,7 @@ from meshd.base.pauses import STALL_NS, PauseAwareTimer
 from meshd.core import Event, RunShard, ShardFinished, ShardLogged
 from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.file_copy import append_file
 from meshd.host.adapters.timeouts import real_now
 from meshd.host.workers.batches import RunBatches
 from meshd.host.workers.checkpoint_watcher import CheckpointWatcher
@@ -52,9 +52,6 @@ It runs in a thread before the output is hashed, and returns the `ShardFinished`
 
 TURN_GRACE_S = 0.5
 """Time between the stop signal of a timed-out turn and SIGKILL, during which other callers wait."""
-
-_COPY_BYTES = 1 << 20
-"""Size of the chunks in which the archive of a program's files is copied."""
 
 _END_BYTES = 4_000
 """Number of bytes at the end of each of an unfinished program's streams that go to its log."""
@@ -460,8 +457,8 @@ def worker_failure(error: MeshError | OSError) -> MeshError:
 def move_by_copy(source: Path, target: Path) -> None:
     """Move a file from a worker's folder. A copy shares no inode with what a program can reach."""
     descriptor = os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    with os.fdopen(descriptor, "rb") as file, target.open("wb") as copy:
+    with os.fdopen(descriptor, "rb") as file, target.open("w+b") as copy:
         source.unlink()
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             raise OSError("their archive is not a regular file")
-        shutil.copyfileobj(file, copy, _COPY_BYTES)
+        append_file(file, copy)

@@ -15,6 +15,7 @@ from typing import Any, BinaryIO
 
 from meshd.base.log_text import decode_excerpt
 from meshd.core import RunShard
+from meshd.host.adapters.file_copy import COPY_BYTES, append_file, append_reflink
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
 from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.shard_blobs import ShardBlobs
@@ -39,7 +40,7 @@ _PROGRAM_HEADS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 """The magic bytes of executable files: `#!` scripts, and ELF and Mach-O binaries."""
 
 _COPIED_BYTES_MAX = 256 << 20
-"""Size above which a job's file is hard-linked into the working directory instead of copied."""
+"""Size above which a job's file gets its second name by a hard link, if not by a reflink."""
 
 _TAIL_BYTES = 2000
 """Maximum number of bytes from the end of a program's stderr that an error message quotes."""
@@ -184,7 +185,8 @@ class RunFolder:
         result = self.result
         # A symbolic link could lead outside the folder.
         if result.is_file() and not result.is_symlink() and not result.parent.is_symlink():
-            shutil.copyfile(result, target, follow_symlinks=False)
+            with result.open("rb") as source, target.open("w+b") as copy:
+                append_file(source, copy)
 
     def take_urgent_mark(self) -> bool:
         """Return whether the program has created `out/.urgent`, and delete that file."""
@@ -250,12 +252,18 @@ def is_program(path: Path) -> bool:
 
 
 def _duplicate(file: Path, target: Path) -> None:
-    """Copy `file` to `target`, or hard-link it if it is too large to copy quickly.
+    """Copy a file of the run to `target`, or hard-link it if it is too large to copy quickly.
 
-    A real copy lets a command such as `sort files/x > x` work.
+    A reflink or a real copy lets a command such as `sort files/x > x` work.
     """
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if file.stat().st_size > _COPIED_BYTES_MAX:
+    size = file.stat().st_size
+    if size >= COPY_BYTES:
+        with file.open("rb") as source, target.open("w+b") as copy:
+            if append_reflink(source, copy):
+                return shutil.copymode(file, target)
+        target.unlink()
+    if size > _COPIED_BYTES_MAX:
         target.hardlink_to(file)
     else:
         shutil.copy(file, target)

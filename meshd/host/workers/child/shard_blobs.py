@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
 from typing import BinaryIO
 
+from meshd.host.adapters.file_copy import append_file
 from meshd.host.workers.pipe import NOT_LOADED
 from meshd.host.workers.sandbox.opened import DaemonFiles
 from protocols.errors import MeshError
@@ -35,10 +35,10 @@ class ShardBlobs:
     def copy(self, cids: Iterable[Cid], target: Path) -> Path:
         """Concatenate the files with these CIDs into `target`, and return `target`."""
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with target.open("wb") as joined:
+        with target.open("w+b") as joined:
             for part in (part for cid in cids for part in self.parts.get(cid, (cid,))):
                 with self.open(part) as source:
-                    shutil.copyfileobj(source, joined)
+                    append_file(source, joined)
         return target
 
     def whole(self, cid: Cid, folder: Path) -> Path:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshd.core import ShardFinished
+from meshd.host.adapters.file_copy import COPY_BYTES
 from meshd.host.workers.pipe import Assignment
 from meshd.host.workers.sandbox.opened import DaemonFiles
 
@@ -24,7 +25,7 @@ def run_staged(
     try:
         if finished.code == "ok" and finished.data is None:
             with staged.open("rb") as source, files.write(assignment.output) as target:
-                shutil.copyfileobj(source, target)
+                shutil.copyfileobj(source, target, COPY_BYTES)
     except OSError as error:
         message = f"a worker cannot read or write: {error}"
         finished = ShardFinished(finished.run, "store-failed", message, wall_ns=finished.wall_ns)
