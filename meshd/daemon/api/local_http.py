@@ -7,6 +7,7 @@ TCP ports are served by hypercorn.
 from __future__ import annotations
 
 import math
+import socket
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -26,6 +27,12 @@ HEAD_S = 60.0
 BUFFER_BYTES = 1 << 16
 """Maximum size of a request's headers, and of buffered response data before backpressure
 applies.
+"""
+
+BULK_BYTES = 1 << 20
+"""Maximum size of one read of a request's body, and the socket buffer of a large response.
+
+Each turn of the event loop costs about as much CPU time as copying 500 KB does.
 """
 
 LINGER_BYTES = 1 << 20
@@ -73,8 +80,9 @@ async def _next_request(http: h11.Connection, stream: trio.abc.Stream) -> object
 
 
 async def _next_event(http: h11.Connection, stream: trio.abc.Stream) -> object:
+    size = BULK_BYTES if http.their_state is h11.SEND_BODY else 4 * BUFFER_BYTES
     while (event := http.next_event()) is h11.NEED_DATA:
-        http.receive_data(bytes(await stream.receive_some(4 * BUFFER_BYTES)))
+        http.receive_data(bytes(await stream.receive_some(size)))
     return event
 
 
@@ -95,7 +103,8 @@ class _Exchange:
         self._stream = stream
         self._request = request
         self._nursery = nursery
-        self._unsent = bytearray()
+        self._unsent: list[bytes] = []
+        self._unsent_bytes = 0
         self._writing = trio.Lock()
         self._is_flush_due = False
         self._body_bytes_left: float = math.inf
@@ -131,7 +140,7 @@ class _Exchange:
         http = self._http
         with suppress(h11.RemoteProtocolError, *_BROKEN):
             if http.they_are_waiting_for_100_continue:
-                self._unsent += http.send(h11.InformationalResponse(status_code=100, headers=[]))
+                self._queue(h11.InformationalResponse(status_code=100, headers=[]))
                 await self._flush()
             if http.their_state is h11.SEND_BODY:
                 event = await _next_event(http, self._stream)
@@ -151,27 +160,41 @@ class _Exchange:
         is_head = self._request.method == b"HEAD"
         if message["type"] == "http.response.start":
             head = h11.Response(status_code=message["status"], headers=message["headers"])
-            self._unsent += self._http.send(head)
+            self._queue(head)
             length = dict(head.headers).get(b"content-length", math.inf)
             self._body_bytes_left = 0 if is_head else float(length)
+            if BULK_BYTES < self._body_bytes_left < math.inf:
+                self._widen_buffer()
         else:
             if message.get("body") and not is_head:
-                self._unsent += self._http.send(h11.Data(message["body"]))
+                self._queue(h11.Data(message["body"]))
                 self._body_bytes_left -= len(message["body"])
             if not message.get("more_body"):
                 self._body_bytes_left = 0
         if not self._body_bytes_left and self._http.our_state is h11.SEND_BODY:
-            self._unsent += self._http.send(h11.EndOfMessage())
-        if self._http.our_state is not h11.SEND_BODY or len(self._unsent) >= BUFFER_BYTES:
+            self._queue(h11.EndOfMessage())
+        if self._http.our_state is not h11.SEND_BODY or self._unsent_bytes >= BUFFER_BYTES:
             await self._flush()
         elif not self._is_flush_due:
             self._is_flush_due = True
             self._nursery.start_soon(self._flush)
 
+    def _queue(self, event: h11.Event) -> None:
+        """Encode a part of the response. A large chunk that is written alone is never copied."""
+        if data := self._http.send(event):
+            self._unsent.append(data)
+            self._unsent_bytes += len(data)
+
+    def _widen_buffer(self) -> None:
+        if isinstance(self._stream, trio.SocketStream):
+            with suppress(OSError):  # The default size is only slower.
+                self._stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BULK_BYTES)
+
     async def _flush(self) -> None:
         async with self._writing:
-            data = bytes(self._unsent)
-            self._unsent = bytearray()
+            data = b"".join(self._unsent)
+            self._unsent = []
+            self._unsent_bytes = 0
             self._is_flush_due = False
             if data:
                 with suppress(*_BROKEN):  # `_receive` reports the disconnect

@@ -36,7 +36,7 @@ from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import SECOND, Cid, Duration, NodeId
 
-CHUNK_BYTES = 1 << 18
+CHUNK_BYTES = 1 << 20
 """Default size of the chunks in which a blob is streamed to a client."""
 
 FETCH_IDLE_TIMEOUT_NS: Duration = 600 * SECOND
@@ -129,8 +129,8 @@ class BlobsApi:
     ) -> Download:
         """Return a blob's total size and an iterator over the bytes of the requested range.
 
-        The blob is verified first, and each chunk again as it is read. The iterator yields at least
-        one chunk, even if the range is empty.
+        The blob is verified first, unless a request has just done that, and each chunk again as it
+        is read. The iterator yields at least one chunk, even if the range is empty.
 
         Raises:
             InputError: "bad-cid" for a malformed CID, or "bad-range" if `offset` is past the end.
@@ -146,18 +146,27 @@ class BlobsApi:
             raise InputError("bad-range", message)
         end = min(size, offset + length)
         first_bytes = min(chunk_bytes, end - offset)
-        if size <= PUSHED_BYTES_MAX:  # Hashing it costs less than a thread does.
-            first = self._store.read(name, offset, first_bytes)
-        else:
-            first = await trio.to_thread.run_sync(self._store.read, name, offset, first_bytes)
-        if first is None:
-            raise self._absence(name)
+        first = await self._first_chunk(name, size, offset, first_bytes)
         rest = self._chunks(name, offset + first_bytes, end, chunk_bytes)
         chunks = chain([first], rest)
         owners = self._context.node.blobs.holds.owners.get(name, ())
         # A slow reader may outlast the lease on a service's state, which would then be evicted.
         is_leased = OwnerKind.DOWNLOAD in owners and offset + first_bytes < end
         return Download(size, self._while_held(name, chunks) if is_leased else chunks)
+
+    async def _first_chunk(self, cid: Cid, size: int, offset: int, length: int) -> bytes:
+        """Read the start of a download. At offset 0, make sure that the whole blob is intact."""
+        checks = self._context.recent_checks
+        clock = self._context.clock
+        whole = offset == 0 and not checks.has(cid, clock.now())
+        read = partial(self._store.read, cid, offset, length, whole=whole)
+        # Hashing a small blob costs less than a thread does.
+        data = read() if size <= PUSHED_BYTES_MAX else await trio.to_thread.run_sync(read)
+        if data is None:
+            raise self._absence(cid)
+        if whole:
+            checks.add(cid, size, clock.now())
+        return data
 
     def _while_held(self, cid: Cid, chunks: Iterator[bytes]) -> Iterator[bytes]:
         with holding(self._context, OwnerKind.DOWNLOAD, [cid]):

@@ -131,6 +131,10 @@ class JobResults:
             return is_back or node.blobs.repairs.is_beyond_repair(cid)
 
         await trio.to_thread.run_sync(verify)
+        now = self._context.clock.now()
+        for shard, row in rows.items():
+            for cid in () if shard in unreadable else row.cids:  # A damaged blob has no size.
+                self._context.recent_checks.add(cid, blobs.size(cid) or 0, now)
         if damaged:
             await self._driver.wait_until(lambda: all(map(is_settled, damaged)), REPAIR_S)
         return unreadable
