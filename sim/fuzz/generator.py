@@ -22,6 +22,8 @@ These kinds of seeds are special:
 - One in 3 below 3,000,000, except constellations and the first 140 of each million: a resident
   program, with good and bad updates and stops. Most also get takeovers, reverts and nodes that are
   taken out.
+- One in 6, except fleets, overloads and the first 140 of each million: a job whose model is large
+  enough to travel in runs, just before a fault.
 - One in 4, except fleets and 4,000,000 to 5,999,999: disks that are full, locked or hanging.
 - 500,000 to 999,999: restores from backups.
 - 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
@@ -63,6 +65,7 @@ from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets, with_smallest_bud
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED, with_backfill, with_cluster
 from sim.fuzz.fleet_services import with_fleet_service
+from sim.fuzz.large_jobs import LARGE_JOBS_FIRST_SEED, large_jobs
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.ledger_programs import with_programs
 from sim.fuzz.ledgers import LEDGER_SEEDS, ledger_scenario
@@ -343,7 +346,11 @@ def _all_jobs(
     jobs = (*_jobs(rng, mesh), *_pipelines(random_stream(seed, "stages"), mesh))
     jobs = _with_verification(random_stream(seed, "verify"), jobs)
     jobs = _with_checkpoints(random_stream(seed, "saves"), jobs)
-    return jobs + _tiny_jobs(random_stream(seed, "bundles"), mesh, timeline)
+    jobs += _tiny_jobs(random_stream(seed, "bundles"), mesh, timeline)
+    is_overloaded = random_stream(seed, "overload").random() < OVERLOAD_SHARE
+    if is_overloaded or seed % CLUSTER_FIRST_SEED < LARGE_JOBS_FIRST_SEED:
+        return jobs
+    return jobs + large_jobs(random_stream(seed, "large jobs"), mesh.members, timeline)
 
 
 def _watched_s(mesh: RandomTopology, lasting: LastingFaults) -> int:

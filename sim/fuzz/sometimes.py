@@ -17,6 +17,8 @@ SOMETIMES = (
     "a packet in the name of another was refused",
     "a letter waited for those before it in its stream",
     "a question for a blob was lost",
+    "a run of pieces was sent",
+    "a run of pieces was relayed",
     # gossip
     "gossip was levelled by a listing",
     "a node heard its own voice from a life before",

@@ -13,7 +13,7 @@ from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Key, custody_row, restore_packets
 from meshd.node.subscribers import Part
 from protocols import LinkMessage
-from protocols.forward import CONGESTED, Accepted, Packet, Refused, covered, hop_limit_max
+from protocols.forward import CONGESTED, Accepted, Packet, Refused, covered, hop_limit_max, is_run
 from protocols.gossip import Listing
 from protocols.priority import Priority
 from protocols.types import Instant, LinkId, NodeId, PacketId
@@ -120,6 +120,9 @@ class ForwardingRules(Invariant):
             self.reached["a packet was sent again"] += key in self._sent
             self._sent.add(key)
         self.reached["a dead link was written on a packet"] += bool(packet.dead)
+        if is_run(packet):
+            self.reached["a run of pieces was sent"] += 1
+            self.reached["a run of pieces was relayed"] += hops > 1
 
     def _custody(self, host: Host, packet: PacketId, hop: int) -> None:
         """Check that a node which acknowledges a packet has recorded it in its table of

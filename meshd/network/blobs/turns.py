@@ -30,7 +30,7 @@ TURNS_MAX = 4_096
 """Maximum number of transfers whose rank is remembered. The oldest idle one is evicted."""
 
 HELD_MAX = 8_192
-"""Maximum number of piece requests that wait for their turn, with the default budget.
+"""Maximum number of piece requests that wait for their turn, with the smallest budget.
 
 Further ones are served at once.
 """

@@ -27,10 +27,10 @@ from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import Instant, NodeId
 
 HELD_MAX = DEFAULT_BUDGET.custody_packets
-"""Maximum number of packets in the custody of a node with the default budget."""
+"""Maximum number of packets in the custody of a node with the smallest budget."""
 
 HELD_BYTES_MAX = DEFAULT_BUDGET.custody_bytes
-"""Maximum total payload size of the packets in the custody of a node with the default budget."""
+"""Maximum total payload size of the packets in the custody of a node with the smallest budget."""
 
 TIMERS_MAX = 8 * HELD_MAX
 """Size from which the packet timer heap is rebuilt, if most of its entries are stale."""
