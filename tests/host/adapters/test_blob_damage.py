@@ -26,6 +26,7 @@ from meshd.host.adapters.disk_space import allocated_bytes
 from meshd.network.blobs import disk_effects
 from meshd.network.blobs.disk_effects import perform_disk_effects
 from protocols.blob import Missing, Pending
+from protocols.bounds import RUN_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid
@@ -61,8 +62,8 @@ def reports_of(store: Any) -> list[Cid]:
     return reports
 
 
-def reply(store: Any, offset: int) -> object:
-    read = ReadBlob("packet", CID, offset, 1_000, "peer", SECOND)
+def reply(store: Any, offset: int, **fields: Any) -> object:
+    read = ReadBlob("packet", CID, offset, 1_000, "peer", SECOND, **fields)
     (offered,) = perform_disk_effects([read], store)
     return protocols.BLOB.decode(offered.payload)
 
@@ -102,6 +103,31 @@ def test_a_large_blob_is_sent_at_once_but_never_its_damaged_piece(
         assert reply(store, offset).data == DATA[offset : offset + 1_000]
     assert reply(store, damaged) == Missing(CID)
     assert reports == [CID] and store.is_lost(CID)
+
+
+def test_no_piece_of_a_large_damaged_blob_is_sent_on_a_thin_route(
+    store: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(disk_effects, "STREAMED_BYTES_MIN", len(DATA))
+    assert store.verify(store.put(DATA))
+    flip(store, CID, len(DATA) - 1)
+    assert reply(store, 0, is_thin=True) == Missing(CID)
+
+
+def test_a_run_is_read_with_one_call_and_not_copied(tmp_path: Path) -> None:
+    store = BlobStore(tmp_path, 2 * RUN_BYTES_MAX)
+    cid = store.put(bytes(RUN_BYTES_MAX + 1))
+    blocks: list[bytes] = []
+    pread = os.pread
+
+    def recorded(*arguments: int) -> bytes:
+        blocks.append(pread(*arguments))
+        return blocks[-1]
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "pread", recorded)
+        assert store.read(cid, 0, RUN_BYTES_MAX, whole=False) is blocks[0]
+    assert len(blocks) == 1
 
 
 def test_a_large_blob_without_checksums_is_hashed_before_its_first_piece(

@@ -8,6 +8,7 @@ that have arrived, and a write goes to the socket without yielding.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -67,11 +68,26 @@ class DirectSocket(TrioTCPStream):
         return b""
 
     def send_nowait(self, parts: list[bytes]) -> int:
-        """Send what the socket accepts at once, and return its size. `write` reports any error."""
+        """Send what the socket accepts at once, and return its size. `send_some` reports errors."""
         try:
             return os.writev(self._fileno(), parts)
         except OSError:
             return 0
+
+    async def send_some(self, data: bytearray) -> int:
+        """Wait for room, send the beginning of `data` without a copy, and return its size.
+
+        Raises:
+            ConnectionClosedError: The connection has ended.
+        """
+        try:
+            while (descriptor := self._fileno()) >= 0:
+                await trio.lowlevel.wait_writable(descriptor)
+                with suppress(BlockingIOError):
+                    return os.write(self._fileno(), data)
+        except (OSError, trio.ClosedResourceError) as error:
+            raise ConnectionClosedError(f"the connection is broken: {error}") from error
+        raise ConnectionClosedError("the connection is closed")
 
     def get_remote_address(self) -> tuple[str, int] | None:
         """Return the peer's IP address and port. Unlike the library's method, this
@@ -188,9 +204,13 @@ class NoiseChannel:
         """
         try:
             while True:
-                while data := bytes(self.backlog):
-                    await self._socket.write(data)
-                    del self.backlog[: len(data)]
+                while self.backlog:
+                    if self._direct:
+                        sent = await self._direct.send_some(self.backlog)
+                    else:
+                        sent = len(self.backlog)
+                        await self._socket.write(bytes(self.backlog))
+                    del self.backlog[:sent]
                 self._drained.unpark_all()
                 await self._filled.park()
         finally:
