@@ -11,9 +11,11 @@ from trio.to_thread import run_sync
 
 from meshd.client import Job, Limits, Mesh, Placement
 from meshd.client.connection import Client
+from meshd.client.upload import upload
 from meshd.daemon import recent_checks
 from meshd.daemon.recent_checks import CHECKS_MAX, LARGE_BYTES, RECENT_NS, RecentChecks
 from meshd.host.config import Config
+from meshd.host.jobfiles.content import SEND_BYTES, BlobSet, Content
 from protocols.cid import Hasher
 from protocols.errors import MeshError
 from tests.daemon.conftest import until
@@ -93,6 +95,40 @@ async def test_a_bit_that_flips_just_after_a_verification_reaches_no_client(grou
         await run_sync(received.extend, client.blob_chunks(cid))
     assert failure.value.code == "blob-damaged"
     assert data[:offset].startswith(b"".join(received))
+
+
+@pytest.mark.long
+@pytest.mark.linux("only its sendfile takes a Unix socket")
+async def test_a_large_range_of_a_file_is_sent_without_being_read(group, tmp_path, monkeypatch):
+    a = await group.up("a")
+    data = os.urandom(2 * SEND_BYTES)
+    (tmp_path / "input").write_bytes(data)
+    blobs = BlobSet()
+    cid = blobs.add(Content.of(tmp_path / "input").between(3, len(data) - 4))
+    monkeypatch.delattr(Content, "chunks")
+    reports = []
+    await run_sync(upload, Client(a.home), blobs, lambda sent, total: reports.append(sent))
+    assert a.blobs.get(cid) == data[3:-4]
+    assert reports == [SEND_BYTES, len(data) - 7]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        (lambda path: path.write_bytes(b"x" * 3 * SEND_BYTES), "changed"),
+        (lambda path: os.truncate(path, 2 * SEND_BYTES + 1), "shorter"),
+    ],
+)
+async def test_a_file_that_changes_during_its_upload_fails_it(group, tmp_path, change, words):
+    a = await group.up("a")
+    path = tmp_path / "input"
+    path.write_bytes(bytes(3 * SEND_BYTES))
+    blobs = BlobSet()
+    blobs.add(Content.of(path))
+    with pytest.raises(MeshError, match=words) as failure:
+        await run_sync(upload, Client(a.home), blobs, lambda sent, total: change(path))
+    assert failure.value.code == "unreadable-file"
 
 
 def test_only_a_bounded_number_of_recent_checks_of_large_blobs_count():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import tempfile
 import weakref
 from collections.abc import Iterable, Iterator
@@ -18,6 +19,12 @@ from protocols.types import Cid
 
 READ_BYTES = 1 << 20
 """Size of the chunks in which files are read."""
+
+SEND_BYTES = 4 << 20
+"""Amount of a file that is given to `sendfile` between two reports of progress."""
+
+_SHORTER = "it became shorter while it was read"
+"""The reason why a file that ends too early cannot be read."""
 
 
 class Extent(NamedTuple):
@@ -136,6 +143,27 @@ class ContentSpool:
             yield os.pread(self._file.fileno(), min(READ_BYTES, size - done), offset + done)
 
 
+def send_range(channel: socket.socket, path: Path, offset: int, size: int) -> Iterator[int]:
+    """Send a range of a file with `sendfile`, and yield the size of each part that has been sent.
+
+    The bytes are not copied through this process.
+
+    Raises:
+        InputError: "unreadable-file" if the file cannot be read or has become shorter.
+    """
+    try:
+        with path.open("rb") as file:
+            for done in range(0, size, SEND_BYTES):
+                count = min(SEND_BYTES, size - done)
+                if channel.sendfile(file, offset + done, count) < count:
+                    raise _unreadable(path, _SHORTER)
+                yield count
+    except (ConnectionError, TimeoutError):
+        raise
+    except OSError as error:
+        raise _unreadable(path, error.strerror) from None
+
+
 def _read(path: Path, offset: int, size: int) -> Iterator[bytes]:
     try:
         with path.open("rb") as file:
@@ -146,7 +174,7 @@ def _read(path: Path, offset: int, size: int) -> Iterator[bytes]:
     except OSError as error:
         raise _unreadable(path, error.strerror) from None
     if size:
-        raise _unreadable(path, "it became shorter while it was read")
+        raise _unreadable(path, _SHORTER)
 
 
 def _unreadable(path: object, reason: str | None) -> InputError:
