@@ -121,3 +121,11 @@ def test_a_piece_that_waits_is_not_queued_twice_and_queues_are_bounded(
     request(blobs, 1, OTHER)
     request(blobs, 1, NodeId("third"))
     assert sorted(blobs._server._queues) == [FIRST, OTHER]
+
+
+@pytest.mark.parametrize(("rate_bps", "checks"), [(1e8, [False, False]), (1e5, [True, False])])
+def test_only_a_thin_route_has_a_large_blob_checked_before_its_first_piece(
+    monkeypatch: pytest.MonkeyPatch, rate_bps: float, checks: list[bool]
+) -> None:
+    monkeypatch.setattr(server.RouteRates, "to_bps", lambda *_: rate_bps)
+    assert [each.is_thin is True for each in request(machine(), 2)] == checks
