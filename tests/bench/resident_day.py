@@ -1,4 +1,4 @@
-"""Measures the simulated day of `heartbeat_fleet`, and compares it with that of another checkout."""
+"""Measures the simulated day of `heartbeat_fleet`, alone or beside that of another checkout."""
 
 from __future__ import annotations
 
