@@ -35,14 +35,14 @@ PACKETS = (
         "store-full",
     ),
     Limit(
-        "total payload of the packets that a node stores, with the default budget",
+        "total payload of the packets that a node stores, with the smallest budget",
         "meshd.network.forwarding:HELD_BYTES_MAX",
         "bytes",
         "store-full",
     ),
     Limit(
         "unacknowledged data in flight to one neighbour, beyond 1 MiB for each other priority, "
-        "with the default budget",
+        "with the smallest budget",
         "meshd.network.forwarding:LINK_FLIGHT_BYTES_MAX",
         "bytes",
     ),

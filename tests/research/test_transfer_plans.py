@@ -15,6 +15,7 @@ import networkx
 import pytest
 
 from meshd.host.offline import OfflineSource
+from protocols.transfer_budget import TransferBudget
 from protocols.types import SECOND
 from sim.report.study_folder import Findings
 from sim.research.study import Study
@@ -183,9 +184,10 @@ def test_extrapolation_is_marked_and_close_to_the_whole_schedule() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize(("mbps", "light_ms"), [([40] * 4, 10), ([10_000] * 2, 25)])
 def test_the_daemons_estimate_is_a_little_faster_than_simulated_nodes(
-    tmp_path: Path, mbps: list[int], light_ms: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mbps: list[int], light_ms: int
 ) -> None:
-    """The first case is limited by three paths, and the second by the request window."""
+    """The first case is limited by three paths, and the second by the request window of 64 MiB."""
+    monkeypatch.setattr("sim.research.transfer.planner.budget_of_ends", lambda _: TransferBudget())
     contacts = [
         (end, relay, 0, 600, rate * 125_000) for relay, rate in enumerate(mbps, 3) for end in (1, 2)
     ]
@@ -195,6 +197,16 @@ def test_the_daemons_estimate_is_a_little_faster_than_simulated_nodes(
     slow_start_s = 8 * 4 * light_ms / 1e3
     measured_s = simulated_s(side_by_side(mbps, light_ms), size)
     assert 0.85 * (measured_s - slow_start_s) < summary["daemons"]["duration_s"] < measured_s
+
+
+@pytest.mark.long
+def test_the_daemons_estimate_has_the_window_that_their_links_give_them(tmp_path: Path) -> None:
+    """At 4 Gbit/s and 50 ms, a daemon has 512 MiB, which it can request once in each 100 ms."""
+    contacts = [(end, 3, 0, 600, 12_500_000_000) for end in (1, 2)]
+    study = open_transfer(OfflineSource(plan=write_plan(tmp_path, contacts, 0.025)), ("1", "2"))
+    daemons = plan_transfer(study, TB).summary["daemons"]
+    assert daemons["window_bytes"] == 512 << 20
+    assert daemons["duration_s"] == pytest.approx(0.1 * TB / (512 << 20), rel=0.05)
 
 
 FERRY = [(1, 3, 0, 100, 10**6), (3, 4, 200, 250, 10**6), (4, 2, 300, 400, 2 * 10**6)]

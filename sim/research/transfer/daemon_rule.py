@@ -14,20 +14,19 @@ import numpy as np
 
 from meshd.network.blobs.paths import (
     MULTIPATH_BYTES_MIN,
-    WINDOW_MAX,
     choose_paths,
     initial_window_at,
 )
+from meshd.orbits.contacts.planned_links import links_in_plan, links_in_sky
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import PredictedHop, Prediction
 from protocols.bounds import BLOB_BYTES_MAX, CHUNK_BYTES_MAX, FILE_PART_BYTES
+from protocols.transfer_budget import DAEMON_THROUGHPUT_BPS, TransferBudget, derive_memory_mb
 from protocols.types import SECOND, Instant, NodeId
+from sim.research.study import Study
 from sim.research.transfer.capacity import EndCapacity
 from sim.research.transfer.links import TimedPath, TransferLinks, links_along
-
-WINDOW_BYTES = WINDOW_MAX * CHUNK_BYTES_MAX
-"""The most data that a daemon has requested at any time, over all paths together."""
 
 SAMPLES_MIN = 4
 """Number of instants that are sampled however much work they take."""
@@ -52,8 +51,26 @@ class DaemonRates(NamedTuple):
     """The rate with the request window that daemons have, and with its slow start."""
 
 
+def budget_of_ends(study: Study) -> TransferBudget:
+    """Return the smaller default budget of the daemons at a transfer's ends, with ample memory."""
+    links_of = (
+        links_in_sky(study.sky, study.policy) if study.has_orbits else links_in_plan(study.plan)
+    )
+    sizes_mb = (derive_memory_mb(links_of(end), DAEMON_THROUGHPUT_BPS, 0) for end in study.places)
+    return TransferBudget(min(sizes_mb))
+
+
+def window_bytes(budget: TransferBudget) -> int:
+    """Return the most data that a daemon has requested at any time, over all paths together."""
+    return budget.receiver_pieces * CHUNK_BYTES_MAX
+
+
 def mean_rates(
-    links: TransferLinks, capacity: EndCapacity, size_bytes: int, is_lattice: bool
+    links: TransferLinks,
+    capacity: EndCapacity,
+    size_bytes: int,
+    is_lattice: bool,
+    budget: TransferBudget,
 ) -> DaemonRates:
     """Return the daemons' mean rates over the times at which both ends have a link."""
 
@@ -67,7 +84,7 @@ def mean_rates(
             at = capacity.start + int(capacity.seconds_for_overlap(share * overlap_s) * SECOND)
             paths = _paths_at(links, at, is_lattice)
             used = paths if size_bytes >= MULTIPATH_BYTES_MIN else paths[:1]
-            samples.append(_rates_of(used, size_bytes))
+            samples.append(_rates_of(used, size_bytes, budget))
         return DaemonRates(*np.mean(samples, axis=0).tolist())
 
     if not capacity.overlap_s:
@@ -99,13 +116,13 @@ def _paths_at(links: TransferLinks, at: Instant, is_lattice: bool) -> list[Timed
     return [found[dead] for dead in choose_paths(predict) if dead in found]
 
 
-def _rates_of(paths: list[TimedPath], size_bytes: int) -> DaemonRates:
+def _rates_of(paths: list[TimedPath], size_bytes: int, budget: TransferBudget) -> DaemonRates:
     """Share the request window among some paths, of which the shortest come first.
 
     Each blob of a file begins with slow start, in which the window at best doubles per round trip.
     """
     blob_bits = 8 * (size_bytes if size_bytes <= BLOB_BYTES_MAX else FILE_PART_BYTES)
-    window_bits = 8.0 * WINDOW_BYTES
+    window_bits = 8.0 * window_bytes(budget)
     total_bps = 0.0
     for path in paths:
         sending_s = sum(8 * CHUNK_BYTES_MAX / rate_bps for rate_bps in path.rates_bps)
@@ -114,8 +131,8 @@ def _rates_of(paths: list[TimedPath], size_bytes: int) -> DaemonRates:
         window_bits -= in_flight_bits
         total_bps += in_flight_bits / round_trip_s
     if paths:
-        pieces = min(8.0 * WINDOW_BYTES - window_bits, blob_bits) / 8 / CHUNK_BYTES_MAX
-        first = initial_window_at(min(paths[0].rates_bps))
+        pieces = min(8.0 * window_bytes(budget) - window_bits, blob_bits) / 8 / CHUNK_BYTES_MAX
+        first = initial_window_at(min(paths[0].rates_bps), 2 * paths[0].delay_ns, budget)
         start_s = math.log2(max(1.0, pieces / first)) * 2 * paths[0].delay_ns / SECOND
         total_bps = blob_bits / (blob_bits / total_bps + start_s)
     return DaemonRates(len(paths), sum(min(path.rates_bps) for path in paths), total_bps)

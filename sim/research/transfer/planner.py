@@ -21,7 +21,7 @@ from sim.report.study_folder import Findings
 from sim.research.network import PATHS_MAX
 from sim.research.study import Advance, Study, ignore_progress, open_study
 from sim.research.transfer.capacity import EndCapacity
-from sim.research.transfer.daemon_rule import WINDOW_BYTES, mean_rates
+from sim.research.transfer.daemon_rule import budget_of_ends, mean_rates, window_bytes
 from sim.research.transfer.links import links_of
 from sim.research.transfer.optimum import FlowProgram
 from sim.research.transfer.report import (
@@ -285,11 +285,12 @@ class _Planner:
         """Return how long daemons would take. A duration is None if they would not finish."""
         capacity = self._capacity
         is_lattice = self._study.context.is_lattice
-        rates = mean_rates(self._links, capacity, self._size_bytes, is_lattice)
+        budget = budget_of_ends(self._study)
+        rates = mean_rates(self._links, capacity, self._size_bytes, is_lattice, budget)
         if rates.window_bps * capacity.overlap_s < self._bits and capacity.span_s < DAY / SECOND:
             # Daemons take longer than the period so far, and contacts vary with the time of day.
             self._extend(0.0, self._study.start + DAY, WORK_US / 4)
-            rates = mean_rates(self._links, capacity, self._size_bytes, is_lattice)
+            rates = mean_rates(self._links, capacity, self._size_bytes, is_lattice, budget)
 
         def duration_s(rate_bps: float) -> float | None:
             if not rate_bps:
@@ -302,7 +303,7 @@ class _Planner:
             "duration_s": duration_s(rates.window_bps),
             "duration_without_window_s": duration_s(rates.paths_bps),
             "paths": rates.paths,
-            "window_bytes": WINDOW_BYTES,
+            "window_bytes": window_bytes(budget),
             "sampled_s": capacity.span_s,
         }
 
