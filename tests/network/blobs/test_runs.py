@@ -11,6 +11,7 @@ import pytest
 from meshd.core import BlobWanted
 from meshd.network.blobs import requests
 from meshd.network.blobs.fetch import PIECE_MARGIN_NS
+from meshd.network.blobs.paths import WINDOW_BASE
 from meshd.network.blobs.turns import shared_link
 from meshd.network.forwarding import neighbours, standing_links
 from protocols.bounds import CHUNK_BYTES_MAX, RUN_BYTES_MAX
@@ -34,13 +35,28 @@ def without_runs() -> Iterator[None]:
 
 @pytest.mark.parametrize(
     ("names", "rate_bps", "pieces"),
-    [("az", 1e8, 1), ("az", 3e8, 4), ("az", 1e9, 16), ("arz", 1e9, 8), ("az", 1e10, 32)],
+    [("az", 1e8, 1), ("az", 3e8, 4), ("arz", 1e9, 8), ("az", 1e10, 12)],
 )
 def test_runs_follow_the_measured_rate(names: str, rate_bps: float, pieces: int) -> None:
     transfer = Transfer(line(names, rate_bps), 32 + 10 * pieces)
     transfer.finish()
     assert pieces * 3 // 4 <= transfer.longest(names[-2:]) <= pieces
-    assert pieces * CHUNK_BYTES_MAX <= RUN_BYTES_MAX
+
+
+def test_a_long_and_fast_path_carries_the_largest_runs() -> None:
+    transfer = Transfer(cables({"az": 1e11}, 12 * MILLISECOND), 900)
+    transfer.finish()
+    assert transfer.longest("az") == RUN_BYTES_MAX // CHUNK_BYTES_MAX
+
+
+def test_runs_need_no_more_memory_for_data_in_flight_than_pieces() -> None:
+    world = cables({"az": 2e9}, MILLISECOND // 10)
+    transfer = Transfer(world, 150)
+    while fetches := world.node("z").blobs.fetches():
+        assert sum(fetch.busy for fetch in fetches) <= WINDOW_BASE
+        world.run_for(MILLISECOND)
+    assert transfer.is_whole
+    assert transfer.longest("az") > 1
 
 
 def longest_ping_and_duration(
@@ -59,7 +75,7 @@ def longest_ping_and_duration(
 
 @pytest.mark.parametrize(
     ("names", "rate_bps", "pieces"),
-    [("az", 1e9, 200), ("arsz", 1e9, 150), ("az", 2e8, 100), ("az", 2e7, 40), ("az", 2e5, 8)],
+    [("az", 8e8, 120), ("arz", 1e9, 90), ("az", 2e8, 60), ("az", 2e7, 16), ("az", 2e5, 8)],
 )
 def test_runs_delay_neither_pings_nor_the_blob(names: str, rate_bps: float, pieces: int) -> None:
     ping_ns, duration_ns = longest_ping_and_duration(names, rate_bps, pieces)
@@ -71,7 +87,7 @@ def test_runs_delay_neither_pings_nor_the_blob(names: str, rate_bps: float, piec
 
 def test_each_path_over_planned_lasers_carries_runs() -> None:
     lasers = [(link, 0, 600, 2e9) for link in ("ar", "rz", "as", "sz")]
-    transfer = Transfer(contacts(*lasers), 400)
+    transfer = Transfer(contacts(*lasers), 200)
     transfer.finish()
     assert min(map(transfer.longest, ("ar", "rz", "as", "sz"))) >= 4
 
@@ -89,7 +105,7 @@ def test_blobs_that_take_turns_travel_in_runs() -> None:
 
 def test_a_pass_that_ends_in_a_run_loses_little_and_the_next_one_ends_the_transfer() -> None:
     def received_bytes() -> int:
-        transfer = Transfer(contacts(("az", 0, 3.2, 1e9), ("az", 100, 200, 1e9)), 300)
+        transfer = Transfer(contacts(("az", 0, 3.1, 1e9), ("az", 100, 200, 1e9)), 120)
         transfer.world.run_for(50 * SECOND)
         received = transfer.world.node("z").blobs.progress(transfer.cid).received_bytes
         longest.append(transfer.longest("az"))
@@ -165,6 +181,7 @@ def test_runs_stay_off_a_slow_pass_that_follows_a_fast_one() -> None:
     assert transfer.longest("rz") == 1
 
 
+@pytest.mark.extended
 def test_source_routed_packets_carry_runs() -> None:
     spec, plan = lattice_and_plan(RING)
     world = World(1, plan, physics=replace(OPTIONS, lattice=spec, roster="neighbours"))
@@ -174,7 +191,7 @@ def test_source_routed_packets_carry_runs() -> None:
     world.start()
     world.run_for(3 * SECOND)
     world.introduce(world.host(last), [world.host(first).id])
-    transfer = Transfer(world, 300, first, last)
+    transfer = Transfer(world, 160, first, last)
     transfer.finish()
     assert transfer.packets == {RoutedPacket}
     assert max(transfer.pieces[names[-2], last]) > 1

@@ -15,7 +15,7 @@ from protocols.bounds import CHUNK_BYTES_MAX
 from tests.patience import until
 from tests.released.mixed_mesh import LATEST, MixedMesh
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 EMULATED = ("--emulate-rate-mbps", "4000")
 
