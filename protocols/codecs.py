@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import msgspec
@@ -127,9 +126,14 @@ class LinkCodec(Codec[LinkMessage]):
         return self._encoder.encode((Packet.__struct_config__.tag, *known, *tail))
 
     def decode(self, data: bytes) -> LinkMessage:
-        message = (
-            self._decode_large(data) if len(data) > PAYLOAD_BYTES_MAX else super().decode(data)
-        )
+        try:
+            message = self._decoder.decode(data)
+        except MALFORMED as error:
+            if len(data) > FRAME_BYTES_MAX:  # `_reason` could take many times the frame's memory.
+                raise _no_run(len(data)) from None
+            raise self._reason(data, error) from None
+        if len(data) > PAYLOAD_BYTES_MAX:
+            _check_size(message, len(data))
         if type(message) is RoutedPacket and (
             len(data) - len(message.payload) > ROUTED_HEADER_BYTES_MAX
         ):
@@ -144,30 +148,27 @@ class LinkCodec(Codec[LinkMessage]):
             raise ProtocolError("bad-message", reason)
         return ExtendedPacket(*known, tail=tuple(item.copy() for item in tail))
 
-    def _decode_large(self, data: bytes) -> LinkMessage:
-        """Decode a frame that may exceed the limits which apply to everything but runs.
 
-        Raises:
-            BrokenProtocol: "bad-message" if it exceeds `FRAME_BYTES_MAX`, and is not a run.
-        """
-        if len(data) <= FRAME_BYTES_MAX:
-            message = super().decode(data)
-            if isinstance(message, Packet) and is_run(message) and not _is_valid_run(message):
-                reason = f"a packet has a payload of more than {PAYLOAD_BYTES_MAX} bytes"
-                raise ProtocolError("bad-message", reason)
-            return message
-        # `_reason` would decode the frame without bounds, which can take many times its size.
-        with suppress(*MALFORMED):
-            run = self._decoder.decode(data)
-            run_bytes = len(run.payload) if isinstance(run, Packet) and _is_valid_run(run) else 0
-            if len(data) - run_bytes <= FRAME_BYTES_MAX:
-                return run
-        reason = f"a frame of {len(data)} bytes is no run; at most {FRAME_BYTES_MAX} are taken"
-        raise BrokenProtocol("bad-message", reason)
+def _check_size(message: LinkMessage, frame_bytes: int) -> None:
+    """Hold everything but a run of a blob's pieces to the ordinary limits of frames and payloads.
+
+    Raises:
+        BrokenProtocol: "bad-message" if the frame is too large.
+        ProtocolError: "bad-message" if only the payload is too large.
+    """
+    if isinstance(message, Packet) and is_run(message):
+        if payload_bytes_max(message) > PAYLOAD_BYTES_MAX:
+            frame_bytes -= len(message.payload)
+        elif frame_bytes <= FRAME_BYTES_MAX:
+            reason = f"a packet has a payload of more than {PAYLOAD_BYTES_MAX} bytes"
+            raise ProtocolError("bad-message", reason)
+    if frame_bytes > FRAME_BYTES_MAX:
+        raise _no_run(frame_bytes)
 
 
-def _is_valid_run(packet: Packet) -> bool:
-    return is_run(packet) and payload_bytes_max(packet) > PAYLOAD_BYTES_MAX
+def _no_run(frame_bytes: int) -> BrokenProtocol:
+    reason = f"a frame of {frame_bytes} bytes is not a run; at most {FRAME_BYTES_MAX} are taken"
+    return BrokenProtocol("bad-message", reason)
 
 
 _ACCEPTED_TAG = Accepted.__struct_config__.tag

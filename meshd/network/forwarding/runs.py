@@ -10,7 +10,7 @@ from __future__ import annotations
 from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing.router import Router
-from protocols.forward import Packet
+from protocols.forward import Packet, is_run
 from protocols.link import RUNS_FEATURE
 from protocols.types import MILLISECOND, Instant, NodeId
 
@@ -29,16 +29,18 @@ class RunGate:
         self._neighbours = neighbours
         self._custody = custody
 
-    def admits(self, run: Packet, node: NodeId, now: Instant) -> bool:
-        """Return whether a run may be sent to a neighbour whose link is ready."""
+    def admits(self, packet: Packet, node: NodeId, now: Instant) -> bool:
+        """Return whether a packet may be sent to a ready neighbour. Only a run may be kept back."""
+        if not is_run(packet):
+            return True
         link = self._neighbours.ready_link(node)
         # The hello decides, because the presence of a neighbour that has restarted may be stale.
         hellos = (each.features for each in self._neighbours.view() if each.link == link)
         if RUNS_FEATURE not in next(hellos, ()):
             return False
-        byte_ns = self._custody.lane(node, run.priority).proven_byte_ns
+        byte_ns = self._custody.lane(node, packet.priority).proven_byte_ns
         allowed_ns = UNPLANNED_RUN_NS
         if planned_byte_ns := self._router.byte_times_ns(node, now)[0]:
             byte_ns = min(byte_ns, planned_byte_ns)
             allowed_ns = PLANNED_RUN_NS
-        return len(run.payload) * byte_ns <= self._router.pace.stretch(allowed_ns)
+        return len(packet.payload) * byte_ns <= self._router.pace.stretch(allowed_ns)

@@ -44,7 +44,7 @@ def test_runs_follow_the_measured_rate(names: str, rate_bps: float, pieces: int)
 
 
 def test_a_long_and_fast_path_carries_the_largest_runs() -> None:
-    transfer = Transfer(cables({"az": 1e11}, 12 * MILLISECOND), 900)
+    transfer = Transfer(cables({"az": 1e11}, 7 * MILLISECOND), 1_000)
     transfer.finish()
     assert transfer.longest("az") == RUN_BYTES_MAX // CHUNK_BYTES_MAX
 
