@@ -89,6 +89,11 @@ def reads_of(effects: list[object]) -> list[ReadBlob]:
     return [effect for effect in effects if isinstance(effect, ReadBlob)]
 
 
+def test_the_largest_run_is_read_at_once() -> None:
+    (read,) = reads_of(deliver(new_blobs(), WantRun(CID, 0, RUN_BYTES_MAX)))
+    assert read.length == RUN_BYTES_MAX
+
+
 def test_requests_for_runs_get_no_more_in_flight_than_those_for_pieces() -> None:
     blobs = new_blobs()
     wants = [WantRun(CID, number * 24 * PIECE, 24 * PIECE) for number in range(100)]
