@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from meshd.host.adapters.blob_store import BlobStore
+from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
 from tests import patience
 from tests.bench.line import MESHD, Line, line
@@ -92,3 +94,16 @@ def test_an_interrupted_fetch_keeps_its_bytes_and_resumes_from_them(mesh: Line) 
     time.sleep(1.0)
     assert partial_bytes(mesh, cid, 3) == before < len(data)
     assert answer_of(get(mesh, cid, 3))["resumed_bytes"] > 1_000_000
+
+
+def test_a_fetch_that_ends_at_once_reports_what_it_resumed(mesh: Line) -> None:
+    data = os.urandom(3 * CHUNK_BYTES_MAX)
+    cid = mesh.client(0).put_blob(data)
+    mesh.kill(1)
+    store = BlobStore(mesh.home(1) / "blobs", 10**10)
+    store.write(cid, 0, data[:CHUNK_BYTES_MAX], len(data))
+    store.close(cid, keep=True)
+    store.close_database()
+    mesh.start(1)
+    Line.until(lambda: mesh.reaches(1, 0) and mesh.reaches(0, 3) and mesh.reaches(3, 0))
+    assert answer_of(get(mesh, cid, 1))["resumed_bytes"] == CHUNK_BYTES_MAX

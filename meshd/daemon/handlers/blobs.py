@@ -223,6 +223,9 @@ class BlobsApi:
         with self._driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
             self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS, owner=kind))
             is_stored = await self._is_intact(cid)
+            if not is_stored and await self._has_resumed(cid):
+                # A fast fetch ends before the first periodic report, and its record goes with it.
+                yield stall.explained(self._progress(cid, rate, "progress"))
             while not is_stored:
                 end: Notification | None = None
                 with trio.move_on_after(PROGRESS_S):
@@ -239,6 +242,17 @@ class BlobsApi:
             while trio.current_time() < began + HELD_S:
                 yield row
                 await trio.sleep(1.0)
+
+    async def _has_resumed(self, cid: Cid) -> bool:
+        """Wait briefly for a fetch's first bytes, and return whether an earlier one left them."""
+
+        def has_bytes() -> bool:
+            partial = self._context.node.blobs.progress(cid)
+            return self._store.has(cid) if partial is None else partial.received_bytes > 0
+
+        await self._driver.wait_until(has_bytes, PROGRESS_S)
+        partial = self._context.node.blobs.progress(cid)
+        return partial is not None and partial.resumed > 0
 
     async def _is_intact(self, cid: Cid) -> bool:
         try:
