@@ -100,6 +100,7 @@ def do_seeds_matter(scenario: Scenario) -> bool:
         or scenario.link.loss
         or scenario.link.access
         or (scenario.truth and scenario.truth.is_random)
+        or scenario.laser_failures
         or scenario.jobs
         or scenario.script
         or not scenario.packets

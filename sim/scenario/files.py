@@ -59,6 +59,7 @@ from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
 from sim.scenario.schema import (
     Hardware,
+    LaserFailures,
     Liveness,
     NodeRules,
     Scenario,
@@ -258,6 +259,8 @@ def check_scenario(scenario: Scenario) -> None:
             check(_check_action, action, f"{key}[{index}].")
     if scenario.truth:
         check(_check_truth, scenario.truth, scenario)
+    if scenario.laser_failures and not faults:
+        check(_check_laser_failures, scenario.laser_failures, scenario)
     for rule in (_check_parts, check_names, _check_packets, _check_hardware, _check_lifetimes):
         check(rule, scenario)
     if faults:
@@ -330,6 +333,24 @@ def _check_truth(truth: Truth, scenario: Scenario) -> None:
     if scenario.liveness is not None and truth.catalog and not truth.known:
         message = "[liveness] needs all faults to end, and those of truth.catalog do not"
         raise ScenarioError(f"{message}: remove one of the two", "liveness")
+
+
+def _check_laser_failures(failures: LaserFailures, scenario: Scenario) -> None:
+    """Check that `[laser_failures]` describes one model, and that it begins in time."""
+    if (failures.share is msgspec.UNSET) == (failures.mttf is msgspec.UNSET):
+        message = 'give either share, such as 0.1, or mttf, such as "10m"'
+        raise ScenarioError(message, "laser_failures")
+    if failures.mttr is not msgspec.UNSET and failures.mttf is msgspec.UNSET:
+        message = "the links of a share are never repaired: give mttf in place of share"
+        raise ScenarioError(message, "laser_failures.mttr")
+    for key in ("mttf", "mttr"):
+        if (text := getattr(failures, key)) is not msgspec.UNSET:
+            _check_lifetime(text, f"laser_failures.{key}")
+    liveness = scenario.liveness
+    end = liveness.at if liveness else scenario.duration
+    if _parse(parse_duration, failures.at, "laser_failures.at") >= parse_duration(end):
+        message = f"the failures must begin before {'liveness.at' if liveness else 'the end'}"
+        raise ScenarioError(f"{message}, which is {end}", "laser_failures.at")
 
 
 def _check_packets(scenario: Scenario) -> None:

@@ -108,6 +108,7 @@ def can_fail(scenario: Scenario) -> bool:
         or scenario.link.loss
         or scenario.link.access
         or scenario.truth
+        or scenario.laser_failures
         or scenario.cables
         or node.asleep
         or node.operators

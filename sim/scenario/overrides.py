@@ -24,7 +24,7 @@ Override: TypeAlias = tuple[str, str]
 _STEPS = re.compile(r"[^.\[\]]+")
 """A pattern that matches each key or index of a key path such as `packets[0].count`."""
 
-_OPEN_TABLES = ("expect", "liveness", "emulator", "truth")
+_OPEN_TABLES = ("expect", "liveness", "emulator", "truth", "laser_failures")
 """The tables in which an override may add a key that the scenario does not have yet.
 
 `expect` may name any metric, and the others may be absent. Their keys are validated later, together

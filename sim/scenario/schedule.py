@@ -39,6 +39,7 @@ from sim.scenario.actions import (
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
 from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.hardware import computers_of
+from sim.scenario.laser_failures import laser_cuts
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.node_selection import affected_nodes, as_names, link_ends, select_nodes
 from sim.scenario.regions import radius_of, satellites_over, with_region
@@ -58,6 +59,8 @@ class ScheduledAction:
     action: Action
     ends: Action | None = None
     """The fault whose duration is over, if the action is to end only that very object."""
+    is_random: bool = False
+    """Whether the seed has chosen this fault, which then gets no warning if it does nothing."""
 
 
 def schedule_of(
@@ -97,6 +100,8 @@ def schedule_of(
         at = scenario.start + parse_duration(action.at)
         entry = ScheduledAction(at, action)
         steps += steps_of(entry, scenario, topology, seed, f"timeline[{index}]", warn)
+    for at, cut in laser_cuts(scenario, topology, seed):
+        steps += [ScheduledAction(at, cut, is_random=True), *ends_of(cut, at)]
     if scenario.liveness is not None:
         at = scenario.start + parse_duration(scenario.liveness.at)
         steps.append(ScheduledAction(at, Recover()))

@@ -354,6 +354,28 @@ class Truth(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         )
 
 
+class LaserFailures(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The `[laser_failures]` table: random `cut` faults of the links between satellites.
+
+    It has either `share` or `mttf`. The seed chooses the links and the times.
+    """
+
+    share: Annotated[float, Meta(ge=0, le=1)] | UnsetType = UNSET
+    """Fraction of the links that fail at `at` and are never repaired.
+
+    With the same seed, the links of a larger share include those of a smaller one.
+    """
+    mttf: str | UnsetType = UNSET
+    """Mean time to failure of each working link, with an exponential distribution."""
+    mttr: str | UnsetType = UNSET
+    """Mean time to repair of a link that has failed by `mttf`. By default none is repaired.
+
+    The fraction `mttr / (mttf + mttr)` of the links is down on average, from `at` on.
+    """
+    at: str = "0s"
+    """Time at which the failures begin."""
+
+
 class SiteProgram(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An unmodified program that the emulator runs at a site, as one of `[[programs]]`."""
 
@@ -496,6 +518,8 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Name and text of files for `catalog`, `bookings` and `publish-sky`, in place of real ones."""
     hardware: tuple[Hardware, ...] | UnsetType = UNSET
     """The slots, memory, speed and storage of the nodes that differ from the others."""
+    laser_failures: LaserFailures | UnsetType = UNSET
+    """Random failures of the links between satellites, by their share or by their mean times."""
 
     @property
     def true_catalog(self) -> str:

@@ -32,7 +32,7 @@ TIME_KEYS = frozenset(
         *(*DURATION_FIELDS, *_INSTANT_KEYS, "for", "stale_after", "duration", "sample_every"),
         *("epoch_within", "contact_light", "light", "step", "commit", "switch", "within"),
         *("overtime", "files_max_age", "results_max_age", "certificate_lifetime", "shift"),
-        *("jitter", "late_start", "early_end", "interruption", "clock_error"),
+        *("jitter", "late_start", "early_end", "interruption", "clock_error", "mttf", "mttr"),
     )
 )
 """The keys and fields of a scenario or an action whose values a file writes as durations."""

@@ -157,6 +157,23 @@ class Topology:
         peer = plan.index_of(b)
         return plan.end < end or any(c.peer == peer for c in plan.contacts_of(plan.index_of(a)))
 
+    def links_during(
+        self, begin: Instant, end: Instant, *, lasers_only: bool = False
+    ) -> list[tuple[str, str]]:
+        """Return the sorted pairs of nodes that have a cable, or a predicted contact in a period.
+
+        Args:
+            lasers_only: Leave out the links of ground stations.
+        """
+        pairs = self.cabled
+        if (plan := self.predicted or self.plan) is not None:
+            rows = (plan.begin < end) & (plan.finish > begin)
+            sites = set(zip(plan.a[rows].tolist(), plan.b[rows].tolist(), strict=True))
+            pairs += [(plan.names[a], plan.names[b]) for a, b in sites]
+        kinds = zip(self.names, self.kinds, strict=True)
+        ends = {name for name, kind in kinds if kind == "satellite" or not lasers_only}
+        return sorted({(min(pair), max(pair)) for pair in pairs if ends.issuperset(pair)})
+
     @property
     def stations(self) -> tuple[str, ...]:
         """Names of the ground stations, or of all nodes if the mesh has no ground station."""

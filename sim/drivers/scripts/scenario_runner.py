@@ -108,6 +108,7 @@ class ScenarioRunner:
         """The latest time to which the mesh was advanced. A real clock is ahead of it."""
         self._report_time = tell
         self._steps = deque(schedule_of(scenario, setting, mesh.seed, self.warn))
+        self._faults.random = {id(s.action): s.action for s in self._steps if s.is_random}
         self._sample_ns = parse_duration(scenario.sample_every)
         self._sample_at: Instant = scenario.start
 
