@@ -43,6 +43,8 @@ class Overlay:
     """
     drained: frozenset[int] = frozenset()
     """Vertices that relay nothing. They can be an end of a route, but never lie within one."""
+    vacant: frozenset[int] = field(default=frozenset(), compare=False)
+    """The absent sites at which no node is known at all, as opposed to one that has failed."""
     _columns: dict[int, Corrections] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
@@ -83,7 +85,9 @@ class Overlay:
             if len(self._variants) >= _VARIANTS_MAX:
                 self._variants.clear()
             standing = {v: () if v in leaves else links for v, links in self.standing.items()}
-            self._variants[absent, leaves] = Overlay(self.absent | absent, self.dead, standing)
+            self._variants[absent, leaves] = Overlay(
+                self.absent | absent, self.dead, standing, vacant=self.vacant
+            )
         return self._variants[absent, leaves]
 
     def columns(self, vertices: int) -> Corrections:

@@ -12,18 +12,18 @@ Nobody can foresee what those instances will choose, so predictions use the buil
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from itertools import pairwise
+from itertools import cycle, pairwise
 from random import Random
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from meshd.base.intake.functions import UserFunction
-from meshd.orbits.contacts.plan import Contact, ContactPlan
+from meshd.orbits.contacts.plan import WHOLE, Contact, ContactPlan
 from meshd.orbits.contacts.policies.own import is_site
 from meshd.orbits.contacts.trajectory import FloatArray
 from meshd.orbits.sky.frames import latitudes_deg
@@ -31,13 +31,22 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival_at, transmission_ns
 from meshd.routing.overlay import EMPTY, Overlay
 from meshd.routing.rule_instance import PARAMETERS as PARAMETERS
-from meshd.routing.rule_instance import HopReport, RuleInstance
+from meshd.routing.rule_instance import HopReport, RuleInstance, loop_rescue_of
+from meshd.routing.rule_packet import DROP, DROPPED, PacketView
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.errors import InputError
+from protocols.priority import Priority
 from protocols.types import MINUTE, Duration, Instant
 
 CHECKED_PAIRS = 4
 """Approximate number of evenly spaced sites that `check_rule` adds to its trial routes."""
+
+CHECKED_BYTES = 256
+"""Size of the packets of `check_rule`, which is the default size of a scenario's test packets."""
+
+
+class PacketDroppedError(InputError):
+    """A routing rule has dropped a test packet. Unlike "bad-function", this is no failure."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -54,6 +63,18 @@ class RoutingView:
     _queued: Mapping[int, int] = field(default_factory=dict)
     sites_read: set[int] = field(default_factory=set)
     """Sites whose links the rule has read, which measures how much network state it needs."""
+    packet: PacketView | None = None
+    """The packet about which the rule is asked, or None in a hook of a class."""
+
+    @cached_property
+    def planned(self) -> RoutingView:
+        """The same view by the contact plan alone, as if no link or node had failed or drained.
+
+        Only the sites at which this node knows of no node at all have no links.
+        """
+        plan = self._plan.cache.get(WHOLE, self._plan)
+        vacant = self._overlay.vacant
+        return replace(self, _plan=plan, _overlay=Overlay(vacant, vacant=vacant))
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -77,7 +98,8 @@ class RoutingView:
         """Return the current contact between two sites, or else their next one.
 
         A contact has `begin`, `finish` and `rate_bps`. The result is None if no contact is left,
-        the link is down, or either site has no live node.
+        this node knows the link to be down, or either site has no live node. `planned.contact`
+        ignores failures.
         """
         later = self._plan.contacts_between(a, b).ending_after(self.at)
         return next(later, None) if self._is_up(a, b) else None
@@ -189,6 +211,13 @@ class OwnRule:
             self._instances[site] = RuleInstance(self.function, rng)
         return self._instances[site]
 
+    def has_loop_rescue(self, site: int) -> bool:
+        """Return whether a site rescues the test packets that return to it from their loops."""
+        return loop_rescue_of(self.function, self._rule_at(site))
+
+    def _rule_at(self, site: int) -> Callable[[RoutingView, int, int], Any]:
+        return self.instance(site).choose if self._call is None else self._call
+
     def decide(
         self, view: RoutingView, ends: tuple[int, int], path: tuple[int, ...], size_bytes: int = 0
     ) -> Decision | None:
@@ -198,6 +227,9 @@ class OwnRule:
             ends: The current site and the packet's destination.
             path: The source route that the packet carries, possibly empty. It is followed without
                 calling the rule if its next link is open.
+
+        Raises:
+            PacketDroppedError: The rule has dropped the packet, which is a test packet.
         """
         here, destination = ends
         if view._overlay.drained:
@@ -218,7 +250,13 @@ class OwnRule:
         )
 
     def follow(
-        self, ends: tuple[int, int], at: Instant, overlay: Overlay = EMPTY, size_bytes: int = 0
+        self,
+        ends: tuple[int, int],
+        at: Instant,
+        overlay: Overlay = EMPTY,
+        size_bytes: int = 0,
+        priority: Priority = Priority.INTERACTIVE,
+        is_test: bool = True,
     ) -> Journey:
         """Trace one packet from `ends[0]` to `ends[1]` through an otherwise idle network.
 
@@ -229,18 +267,25 @@ class OwnRule:
         names = self._plan.names
         hops: list[ArrivalHop] = []
         path: tuple[int, ...] = ()
+        sent_at = at
+        packet = PacketView(here, size_bytes, priority.name.lower(), 0, 0, is_test)
         left_by: dict[int, int] = {}
         read = 0
         why = ""
         while here != destination and not why:
-            if here in left_by:
+            if here in left_by and (not is_test or self.has_loop_rescue(here)):
                 link = min(here, left_by[here]), max(here, left_by[here])
                 overlay = overlay.with_dead([link])
-            view = RoutingView(self._plan, overlay, at)
-            decision = self.decide(view, (here, destination), path, size_bytes)
+            packet = packet._replace(age_ns=at - sent_at, hops=len(hops))
+            view = RoutingView(self._plan, overlay, at, packet=packet)
+            try:
+                decision = self.decide(view, (here, destination), path, size_bytes)
+            except PacketDroppedError as dropped:
+                decision = None
+                why = dropped.message
             read = max(read, len(view.sites_read))
             if decision is None or decision.hop.arrive >= self._plan.end:
-                why = f"{self.function} has no next hop at {names[here]}"
+                why = why or f"{self.function} has no next hop at {names[here]}"
             elif len(hops) == HOP_LIMIT_MAX:
                 why = f"{self.function} has not reached the destination after {HOP_LIMIT_MAX} hops"
             else:
@@ -253,7 +298,9 @@ class OwnRule:
                 at = hop.arrive
         return Journey(tuple(hops), why, read)
 
-    def exchange_announcements(self, until: Instant, sites: Sequence[int]) -> None:
+    def exchange_announcements(
+        self, until: Instant, sites: Sequence[int], overlay: Overlay = EMPTY
+    ) -> None:
         """Let the instances at `sites` make the announcements that are due by `until`, if any.
 
         The first call makes one round. Of the rounds since the previous call, only the last
@@ -264,7 +311,7 @@ class OwnRule:
             return
         first = until if self._announced_at is None else self._announced_at + interval_ns
         for at in range(first, until + 1, interval_ns)[-HOP_LIMIT_MAX:]:
-            view = RoutingView(self._plan, EMPTY, at)
+            view = RoutingView(self._plan, overlay, at)
             values = [
                 (site, peer, self.instance(site).call("announce", view, site, peer))
                 for site in sites
@@ -290,9 +337,10 @@ class OwnRule:
 
         Returns:
             A path that starts at `here`, or () if the function returned None or no sites.
+            A packet that the rule wants to drop, but may not, gets the built-in route.
         """
         plan = view._plan
-        call = self.instance(here).choose if self._call is None else self._call
+        call = self._rule_at(here)
 
         def when() -> str:
             return f"at {plan.names[here]} for {plan.names[destination]}, {format_time(view.at)}"
@@ -300,10 +348,15 @@ class OwnRule:
         with self.function.running(when):
             answer = call(view, here, destination)
             sites = list(answer) if isinstance(answer, Iterable) else [answer]
+        if isinstance(answer, str) and answer == DROP:
+            if view.packet is not None and view.packet.is_test:
+                where = plan.names[here]
+                raise PacketDroppedError(DROPPED, f"{self.function} drops the packet at {where}")
+            answer = sites = view.shortest_path(here, destination) or []
         if answer is None or not sites:
             return ()
         if not all(is_site(site, plan.n_sites) for site in sites):
-            due = f"a site from 0 to {plan.n_sites - 1}, a list of sites, or None"
+            due = f"a site from 0 to {plan.n_sites - 1}, a list of sites, {DROP!r}, or None"
             raise self.function.error(f"returned {answer!r:.60} ({when()}); expected {due}")
         path = tuple(map(int, sites if sites[0] == here and sites[1:] else [here, *sites]))
         for a, b in pairwise(path):
@@ -355,13 +408,19 @@ def ruled_path(
             return None if tree.arrival(ends[1]) is None else tuple(tree.path(ends[1]))
         rule = rule_of(plan)
         assert rule is not None
-        journey = rule.follow(ends, at, overlay, size_bytes)
+        journey = rule.follow(ends, at, overlay, size_bytes, is_test=False)
         return None if journey.why else journey.hops
     return None
 
 
-def check_rule(plan: ContactPlan) -> ContactPlan:
+def check_rule(plan: ContactPlan, nodes: Collection[str] | None = None) -> ContactPlan:
     """Try the plan's routing rule, if it has one, on a few routes, and return the plan unchanged.
+
+    Each route is tried with a test packet, and with a packet of the mesh itself, whose priority
+    changes from route to route.
+
+    Args:
+        nodes: The names of the sites that will have a node, or None if any site may have one.
 
     Raises:
         InputError: "bad-function" if the rule fails, returns an invalid value, or gives different
@@ -370,17 +429,28 @@ def check_rule(plan: ContactPlan) -> ContactPlan:
     """
     if plan.routing is None:
         return plan
-    last = range(plan.n_sites)[::-1]  # stations first
-    sites = [*last[:2], *last[2 :: max(1, plan.n_sites // CHECKED_PAIRS)]]
+    occupied = set(plan.names if nodes is None else nodes)
+    vacant = frozenset(site for site, name in enumerate(plan.names) if name not in occupied)
+    overlay = Overlay(vacant, vacant=vacant)
+    last = [site for site in range(plan.n_sites) if site not in vacant][::-1]  # stations first
+    sites = [*last[:2], *last[2 :: max(1, len(last) // CHECKED_PAIRS)]]
+    if not sites:
+        return plan
     instants = plan.start, min(plan.start + MINUTE, (plan.start + plan.end) // 2)
-    questions = [(ends, at) for at in instants for ends in pairwise(sites)]
+    routes = [(ends, at) for at in instants for ends in pairwise(sites)]
+    questions = [
+        (ends, at, overlay, CHECKED_BYTES, priority, is_test)
+        for (ends, at), own_priority in zip(routes, cycle(Priority))
+        for priority, is_test in ((Priority.INTERACTIVE, True), (own_priority, False))
+    ]
     first = OwnRule(plan, plan.routing)
-    first.exchange_announcements(plan.start, sites)
+    first.has_loop_rescue(sites[0])  # An invalid value is refused now, not in the first loop.
+    first.exchange_announcements(plan.start, sites, overlay)
     answered = [(question, first.follow(*question).hops) for question in questions]
     second = OwnRule(plan, plan.routing)  # Only the module that was loaded last is watched.
-    second.exchange_announcements(plan.start, sites)
+    second.exchange_announcements(plan.start, sites, overlay)
     for question, hops in answered if plan.routing.is_class else reversed(answered):
         if second.follow(*question).hops != hops:
-            ends = " to ".join(plan.names[site] for site in question[0])
-            raise plan.routing.unrepeatable(f"chose another path from {ends}")
+            names = " to ".join(plan.names[site] for site in question[0])
+            raise plan.routing.unrepeatable(f"chose another path from {names}")
     return plan

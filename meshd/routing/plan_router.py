@@ -37,6 +37,7 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
+from meshd.routing.rule_packet import view_of_packet
 from meshd.routing.tolerances import (
     MULTIPATH,
     NO_WAIT,
@@ -210,13 +211,15 @@ class PlanRouter(Router):
 
         Raises:
             InputError: "bad-function" if the rule fails or returns an invalid value.
+            PacketDroppedError: The rule has dropped the packet.
         """
         plan = self.corrected_plan
         rule = rule_of(plan)
         index = self.node_index
         assert rule is not None and plan is not None
         load = {index.vertex[node]: size for node, size in queued.items() if node in index.vertex}
-        view = RoutingView(plan, self._without(packet.dead), now, load)
+        seen = view_of_packet(packet, self.directory.site, now)
+        view = RoutingView(plan, self._without(packet.dead), now, load, packet=seen)
         ends = index.vertex[self._me], index.vertex[packet.destination]
         decision = rule.decide(view, ends, path_of(packet), len(packet.payload))
         if decision is None:

@@ -381,6 +381,7 @@ class Router(ABC):
                 dead=frozenset(pairs_of(vertex, self._down_links())),
                 standing=standing,
                 drained=frozenset(vertex[node] for node in self.drained).difference(gone),
+                vacant=index.absent,
             )
         return self._overlay
 

@@ -107,6 +107,15 @@ class RuleInstance:
         raise self._function.error(f"{problem} ({_when(hook, view, here)}); expected {due}")
 
 
+def loop_rescue_of(function: UserFunction, rule: object) -> bool:
+    """Return the attribute `loop_rescue` of a user's function or instance, by default True."""
+    with function.running("while its loop_rescue was looked up"):
+        value = getattr(rule, "loop_rescue", True)
+    if not isinstance(value, bool):
+        raise function.error(f"has loop_rescue = {value!r:.60}; expected True or False")
+    return value
+
+
 def _when(hook: str, view: _View, here: int) -> str:
     return f"in {hook} at {view.names[here]}, {format_time(view.at)}"
 

@@ -39,9 +39,11 @@ class SkyPlans:
 
     Args:
         first: The plan of the constellation without versions, which covers the whole run.
+        nodes: The names of the run's nodes, between which a user's routing rule is tried.
     """
 
-    def __init__(self, policy: LinkPolicy, first: ContactPlan) -> None:
+    def __init__(self, policy: LinkPolicy, first: ContactPlan, nodes: tuple[str, ...]) -> None:
+        self._nodes = nodes
         self.policy = policy
         self._first = first
         self._plans = {(first.sky_digest, first.start, first.end): first}
@@ -62,7 +64,7 @@ class SkyPlans:
             end = min(end, until + LOOK_BACK_NS)
         key = sky.digest, start, end
         if key not in self._plans:
-            self._plans[key] = check_rule(build_plan(sky, self.policy, start, end))
+            self._plans[key] = check_rule(build_plan(sky, self.policy, start, end), self._nodes)
         return self._plans[key]
 
     def rolling_plan(self, sky: Sky, now: Instant) -> ContactPlan:
@@ -72,7 +74,8 @@ class SkyPlans:
             midnight = now - now % DAY
             window = midnight - LOOK_BACK_NS, midnight + DAY + HORIZON_NS
             yesterday = self._rolling.get((sky.digest, now // DAY - 1))
-            self._rolling[key] = check_rule(build_plan(sky, self.policy, *window, yesterday))
+            plan = build_plan(sky, self.policy, *window, yesterday)
+            self._rolling[key] = check_rule(plan, self._nodes)
             if len(self._rolling) > ROLLING_PLANS_MAX:
                 del self._rolling[next(iter(self._rolling))]
         return self._rolling[key]

@@ -218,7 +218,7 @@ def _with_true_sky(topology: Topology, scenario: Scenario) -> Topology:
         where = requests[0].where if requests else "script"
         raise ScenarioError(f"cannot publish-sky, because {obstacle}", where)
     assert topology.sky and topology.policy and topology.plan
-    plans = SkyPlans(topology.policy, topology.plan)
+    plans = SkyPlans(topology.policy, topology.plan, topology.names)
     true_sky = TrueSky(scenario, topology.folder, topology.sky, plans)
     return with_versions(replace(topology, true_sky=true_sky), requests)
 
@@ -340,7 +340,7 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     try:
         check_memory(sky.n_sites, span[1] - span[0])
         if lattice is None:
-            plan = check_rule(build_plan(sky, policy, *span))
+            plan = check_rule(build_plan(sky, policy, *span), names)
         else:
             plan = plan_of_lattice(lattice.lattice, *span)
     except ScenarioError:

@@ -13,10 +13,10 @@ from meshd.network.forwarding.custody import Custody, CustodyStore
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.node_index import pairs_of
-from meshd.routing.own_rule import OwnRule, RoutingView
-from meshd.routing.route_cache import DeadLinks
+from meshd.routing.own_rule import OwnRule, RoutingView, rule_of
 from meshd.routing.router import NextHop, Router, Routing
 from meshd.routing.rule_instance import HopReport
+from meshd.routing.rule_packet import is_test_packet, plain_bytes, view_of_packet
 from protocols.errors import InputError
 from protocols.forward import Accepted, Packet, RoutedPacket, RuleValue, path_of, with_path
 from protocols.types import Instant, NodeId
@@ -77,6 +77,17 @@ class LearningRouter:
         site = self._router.directory.site(packet.destination)
         return site is not None and not isinstance(packet, RoutedPacket)
 
+    def has_loop_rescue(self, packet: Packet) -> bool:
+        """Return False for a test packet if its rule, class or function, turns off the rescue."""
+        plan = self._router.ruled_plan
+        here = self._router.directory.site(self._me)
+        if plan is None or here is None or not (is_test_packet(packet) and self.applies_to(packet)):
+            return True
+        with suppress(InputError):  # A rule that does not load is reported when it is asked.
+            rule = self._rule if self.is_active else rule_of(plan)
+            return rule is None or rule.has_loop_rescue(here)
+        return True
+
     def route(self, packet: Packet, now: Instant) -> Routing:
         """Choose the next hop of a packet, and store the choice as the packet's source route.
 
@@ -85,10 +96,11 @@ class LearningRouter:
 
         Raises:
             InputError: "bad-function" if the rule fails or returns an invalid value.
+            PacketDroppedError: The rule has dropped the packet.
         """
         index = self._router.node_index
         ends = self._here, index.vertex[packet.destination]
-        view = self._view(now, packet.dead)
+        view = self._view(now, packet)
         decision = self._rule.decide(view, ends, path_of(packet), len(packet.payload))
         if decision is None:
             return Routing(packet, None)
@@ -123,7 +135,7 @@ class LearningRouter:
         queued_ns = custody.sent_at - (custody.queued_at or custody.sent_at)
         flight_ns = now - custody.sent_at - plan.light_time_ns(self._here, neighbour, now)
         took_ns = queued_ns + max(0, flight_ns)
-        size_bytes = len(custody.packet.payload)
+        size_bytes = plain_bytes(custody.packet)
         hop = HopReport(neighbour, destination, took_ns, queued_ns, size_bytes, reply)
         return self._call("on_hop", now, hop)[1]
 
@@ -166,12 +178,13 @@ class LearningRouter:
             return None, [Note(error.code, {"message": error.message})]
         return None, []
 
-    def _view(self, now: Instant, dead: DeadLinks = ()) -> RoutingView:
+    def _view(self, now: Instant, packet: Packet | None = None) -> RoutingView:
         router = self._router
         vertex = router.node_index.vertex
         overlay = router.overlay
-        if dead:
-            overlay = overlay.with_dead(pairs_of(vertex, dead))
+        if packet is not None and packet.dead:
+            overlay = overlay.with_dead(pairs_of(vertex, packet.dead))
         queued = self._custody.queued_bytes().items()
         load = {vertex[node]: size for node, size in queued if node in vertex}
-        return RoutingView(self._plan, overlay, now, load)
+        seen = None if packet is None else view_of_packet(packet, router.directory.site, now)
+        return RoutingView(self._plan, overlay, now, load, packet=seen)

@@ -22,7 +22,7 @@ from meshd.core import (
 )
 from meshd.network.forwarding import custody as limits
 from meshd.network.forwarding.echo import Echo
-from meshd.network.forwarding.forwarder import LINK_NEWS_NS
+from meshd.network.forwarding.loops import LINK_NEWS_NS
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.forward import Accepted, Hop, Packet, Refused, Undelivered
