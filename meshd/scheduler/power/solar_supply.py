@@ -18,6 +18,7 @@ import msgspec
 
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.orbits.sunlight import LAST, Sunlight, SunlightHistory
+from meshd.scheduler.power.battery_use import BatteryUse
 from meshd.scheduler.power.energy_model import (
     PowerLoad,
     PowerState,
@@ -112,6 +113,7 @@ class PowerTotals(NamedTuple):
     charge_least: float
     """The lowest state of charge, from 0 to 1."""
     temperature_k_most: float
+    battery: BatteryUse
 
 
 class _Wait(NamedTuple):
@@ -165,6 +167,7 @@ class SolarSupply:
         """The energy of all runs that have ended since startup."""
         self._worst = WorstCase(math.inf, 0.0)
         """The lowest charge and the highest temperature since startup."""
+        self._battery = BatteryUse()
         self.shortage = ""
         self.begun_j = self.collected_j = self.used_j = self.lost_j = 0.0
         """The battery charge at startup (`begun_j`) and the total energy flows since, in joules."""
@@ -223,7 +226,7 @@ class SolarSupply:
         usages = [self._ended, *map(later._usage, self._runs.values())]
         energy_j, battery_j = map(sum, zip(*usages, strict=True))
         charge = later._worst.charge_j / self.craft.battery_j
-        return PowerTotals(energy_j, battery_j, charge, later._worst.temperature_k)
+        return PowerTotals(energy_j, battery_j, charge, later._worst.temperature_k, later._battery)
 
     def at(self, now: Instant) -> PowerState:
         """Advance the state and the energy totals to `now`, and return the new state."""
@@ -239,6 +242,7 @@ class SolarSupply:
         loads += self._replica_loads(now)
         load_w = self.craft.bus_w + self._work_w()
         for flow in simulate(self.craft, self.state, loads, light, now):
+            self._battery = self._battery.after(self.craft, self.state, flow.state, load_w, light)
             self.state = flow.state
             self.collected_j += flow.collected_j
             self.used_j += flow.used_j
