@@ -18,7 +18,8 @@ from protocols.link import FEATURES, VERSION, Heartbeat, Hello
 from protocols.types import Duration, Instant, LinkId
 from sim.engine.host import Host
 from sim.engine.links import SILENCE_NS, LinkLayer
-from sim.engine.medium import Link
+from sim.engine.medium import Link, Medium
+from sim.engine.simulator import Simulator
 
 _GOSSIP_TAGS = tuple(
     msgspec.msgpack.encode(message.__struct_config__.tag)
@@ -32,6 +33,10 @@ class DormantLinks(LinkLayer):
 
     plan_ids = ("", "")
     """The constellation digest and the link policy code that every hello carries."""
+
+    def __init__(self, simulator: Simulator, medium: Medium, heartbeat_ns: Duration) -> None:
+        super().__init__(simulator, medium, heartbeat_ns)
+        self.tally.omit("signalling", "heartbeat")  # Dormant satellites send none to each other.
 
     def peer_of(self, host: Host, link: Link) -> Host:
         """Return the host at the other end of a link."""

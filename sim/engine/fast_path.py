@@ -202,10 +202,10 @@ class FastPath(LinkLayer):
         if transmitter.waiting or transmitter.free_at > now:
             self.send(host, SendFrame(link.id, frame, Priority.INTERACTIVE))
             return
-        sent = self._medium.transmit(link, side, len(frame), now)
+        sent = self._carry(link, side, len(frame), "data")
         if isinstance(sent, Transmission):
-            simulator.recorder.on_packet_left(packet.id, 0, transmitter.free_at - now)
             other = self._host_at(link, 1 - side)
+            simulator.recorder.on_packet_left(packet, other.id, 0, transmitter.free_at - now)
             simulator.queue.push(sent.arrive, self._on_packet, (other, link, packet, sent))
 
     def _accept(self, host: Host, sender: Host, link: Link, key: Key) -> None:
@@ -219,7 +219,7 @@ class FastPath(LinkLayer):
         if hop is None:
             self.send(host, SendFrame(link.id, frame))
             return
-        answer = self._medium.transmit(link, link.side(host.index), len(frame), self._simulator.now)
+        answer = self._carry(link, link.side(host.index), len(frame), "ack")
         if isinstance(answer, Transmission):
             hop.answer = answer
         elif answer == "outbox-full":

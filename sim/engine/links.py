@@ -22,10 +22,20 @@ from meshd.network.forwarding.dialing import light_allowance_ns
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS, HEARTBEATS
 from protocols.errors import ProtocolError
 from protocols.forward import Accepted, Packet
+from protocols.frame import LENGTH_BYTES
 from protocols.priority import Priority
 from protocols.types import HOUR, SECOND, Duration, Instant, LinkId, PacketId
+from sim.engine.frame_tally import FrameKind, kind_of
 from sim.engine.host import EventBacklog, Host
-from sim.engine.medium import Link, LinkChannel, Medium, QueuedFrame, Transmission, Transmitter
+from sim.engine.medium import (
+    DropReason,
+    Link,
+    LinkChannel,
+    Medium,
+    QueuedFrame,
+    Transmission,
+    Transmitter,
+)
 from sim.engine.random_streams import random_fraction
 from sim.engine.simulator import Simulator
 
@@ -62,6 +72,9 @@ class LinkLayer:
         self._heartbeat_ns = heartbeat_ns
         self.all_links: list[Link] = []
         """Every link that has ever been up, in the order in which the handshakes completed."""
+        self.tally = medium.tally
+        if not heartbeat_ns:
+            self.tally.omit("heartbeat")
 
     def _attach(self, host: Host, link: Link) -> None:
         """Bring up a host's end of a link, without telling its node."""
@@ -191,18 +204,28 @@ class LinkLayer:
 
     def _transmit(self, link: Link, side: int, frame: bytes, priority: int, since: Instant) -> None:
         """Put a frame on a link. `since` is the time at which the node sent it."""
-        transmission = self._medium.transmit(link, side, len(frame), self._simulator.now)
+        transmission = self._carry(link, side, len(frame), kind_of(frame, priority))
         if isinstance(transmission, Transmission):
             if priority == Priority.INTERACTIVE:
                 sending_ns = link.transmitters[side].free_at - transmission.depart
+                receiver = self._host_at(link, 1 - side).id
                 self._simulator.recorder.on_packet_sent(
-                    frame, transmission.depart - since, sending_ns
+                    frame, receiver, transmission.depart - since, sending_ns
                 )
             self._schedule_arrival(link, side, frame, transmission)
         elif transmission == "outbox-full":
             self.close(self._host_at(link, side), CloseLink(link.id, transmission))
         elif transmission != "contact-ended" and frame.startswith(b"\xa7records", 1):
             self._host_at(link, side).has_lost_gossip = True
+
+    def _carry(
+        self, link: Link, side: int, size: int, kind: FrameKind
+    ) -> Transmission | DropReason:
+        """Pass a frame to the medium now, and count it unless the link could not take it."""
+        result = self._medium.transmit(link, side, size, self._simulator.now)
+        if isinstance(result, Transmission) or result in ("lost", "cut"):
+            self.tally.add(kind, size + LENGTH_BYTES)
+        return result
 
     def _enqueue(self, host: Host, link: Link, transmitter: Transmitter, effect: SendFrame) -> None:
         """Queue a frame until the transmitter is free, so that more urgent frames can

@@ -24,6 +24,7 @@ from meshd.orbits.contacts.plan import GIVEN_RATE_BPS, Contact, ContactPlan
 from protocols.frame import LENGTH_BYTES
 from protocols.transfer_budget import DEFAULT_BUDGET
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
+from sim.engine.frame_tally import FrameTally
 from sim.engine.random_streams import random_bits, random_fraction
 
 CABLE_RATE_BPS = GIVEN_RATE_BPS
@@ -94,6 +95,8 @@ class Medium:
         """The access link of each host that is a user terminal. It affects all the host's links."""
         self.bytes_carried = 0
         """Total bytes transmitted on all links in both directions, including lost frames."""
+        self.tally = FrameTally()
+        """The same traffic by its purpose. A link layer adds the frames that it transmits."""
         self.changed_links: set[LinkId] = set()
         """The links that have sent, come up or gone down since the last sample of the traffic."""
 
@@ -198,6 +201,7 @@ class Medium:
         transmitter = link.transmitters[side]
         self.changed_links.add(link.id)
         self.bytes_carried += size
+        self.tally.add_flow(size)
         transmitter.taken_bytes += size
         transmitter.free_at = max(transmitter.free_at, now)
 

@@ -53,6 +53,7 @@ class PlannedLinks(FastPath):
 
     def __init__(self, simulator: Simulator, medium: Medium, heartbeat_ns: Duration) -> None:
         super().__init__(simulator, medium, heartbeat_ns)
+        self.tally.omit("signalling")  # Its nodes do not gossip.
         self.up_count = 0
         """The number of links that are ready at both ends."""
         self._latest: dict[tuple[int, int], tuple[Link, int]] = {}
@@ -109,6 +110,8 @@ class PlannedLinks(FastPath):
         if self._counted == begin:
             return
         hops = Hops(*(column[begin : self._counted] for column in self._computed))
+        self.tally.add("data", int(hops.frame_bytes.sum()), len(hops.a))
+        self.tally.add("ack", int(hops.answer_bytes.sum()), len(hops.a))
         senders = np.concatenate([hops.a, hops.b])
         receivers = np.concatenate([hops.b, hops.a])
         directions, rows = np.unique(senders << 32 | receivers, return_inverse=True)

@@ -11,6 +11,7 @@ from typing import NamedTuple, TypeAlias
 
 from meshd.base.names import did_you_mean
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
+from sim.engine.frame_tally import FrameKind
 from sim.outcomes.durations import (
     Durations,
     PacketTime,
@@ -209,6 +210,25 @@ def _client_metrics(
     } | _percentiles(time)
 
 
+def _counted(meanings: dict[str, str]) -> dict[str, tuple[str, _Measure]]:
+    """Define metrics that a driver counts. They are NaN for a run that has not counted them."""
+
+    def measure(name: str) -> _Measure:
+        return lambda figures: figures.outcome.counters.get(name, nan)
+
+    return {name: (meaning, measure(name)) for name, meaning in meanings.items()}
+
+
+def _traffic(kind: FrameKind, frames: str) -> dict[str, tuple[str, _Measure]]:
+    """Define the metrics `<kind>_messages` and `<kind>_bytes`."""
+    return _counted(
+        {
+            f"{kind}_messages": f"{frames}, counted at each hop (heap driver)",
+            f"{kind}_bytes": f"bytes of the {kind} messages, with their headers",
+        }
+    )
+
+
 METRICS: dict[str, tuple[str, _Measure]] = {
     "packets_sent": ("packets sent by applications", lambda f: len(f.outcome.packets)),
     "packets_delivered": ("packets that arrived", lambda f: len(f.times("latency_ms").finished)),
@@ -225,6 +245,11 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "lost packets that were dropped because a queue was too long",
         lambda f: sum(packet.is_congested for packet in f.outcome.packets),
     ),
+    **_counted({"packets_looped": "packets sent back to a node they had visited (heap driver)"}),
+    **_traffic("data", "packets of applications, letters, streams and files"),
+    **_traffic("signalling", "messages of gossip, handshakes, routing and the control of jobs"),
+    **_traffic("ack", "acknowledgements and refusals of packets between neighbours"),
+    **_traffic("heartbeat", 'heartbeats and their replies, if node.beats is "frames"'),
     "offered_mbps": (
         "offered load: payload of the packets sent, over the period of sending",
         lambda f: offered_mbps(f.outcome.packets),
@@ -330,21 +355,16 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "turns completed by the services of `serve` actions",
         lambda f: f.outcome.counters.get("service_turns", nan),
     ),
-    "energy_wh": (
-        "energy used by all runs of shards, including failed and unfinished ones",
-        lambda f: f.outcome.counters.get("energy_wh", nan),
-    ),
-    "battery_wh": (
-        "the part of that energy that batteries supplied",
-        lambda f: f.outcome.counters.get("battery_wh", nan),
-    ),
-    "charge_share_least": (
-        "lowest state of charge of any running node at any time, 0 to 1",
-        lambda f: f.outcome.counters.get("charge_share_least", nan),
-    ),
-    "temperature_c_most": (
-        "highest temperature of any running node at any time",
-        lambda f: f.outcome.counters.get("temperature_c_most", nan),
+    **_counted(
+        {
+            "energy_wh": "energy used by all runs of shards, including failed and unfinished ones",
+            "battery_wh": "the part of that energy that batteries supplied",
+            "charge_share_mean": "state of charge of the running nodes, mean over time, 0 to 1",
+            "charge_share_least": "lowest state of charge of any running node at any time, 0 to 1",
+            "battery_cycles_mean": "battery wear in equivalent full cycles, mean of the nodes",
+            "battery_cycles_most": "equivalent full cycles of the most worn battery",
+            "temperature_c_most": "highest temperature of any running node at any time",
+        }
     ),
     "alive": ("nodes alive at the end", lambda f: f.last("alive")),
     "nodes_whole": ("nodes that were simulated in full", lambda f: len(f.outcome.nodes)),

@@ -147,6 +147,7 @@ LOSS_MEANINGS = {
     "no-route": "The source had no route to the destination.",
     "unknown-node": "The source had not heard of the destination.",
     "hop-limit": "The packet made more hops than allowed.",
+    "dropped-by-rule": "The routing rule dropped the packet.",
     "source-down": "The source was not running.",
     "node-killed": "A node crashed while it had the only copy of the packet.",
     "black-hole": "A faulty node accepted the packet and dropped it.",

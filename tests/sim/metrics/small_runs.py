@@ -11,6 +11,12 @@ from sim.outcomes.result import RunResult, summarize_run
 
 HEAD = 'name = "small"\nquestion = "q?"\nmethod = "m"\nexpectation = "e"\n'
 
+FRAME_METRICS = [
+    f"{kind}_{unit}"
+    for kind in ("data", "signalling", "ack", "heartbeat")
+    for unit in ("messages", "bytes")
+]
+
 PAIR = """members = ["a", "b"]
 duration = "20s"
 mode = "full"

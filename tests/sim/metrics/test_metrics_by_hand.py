@@ -14,9 +14,10 @@ import pytest
 from pytest import approx
 
 from sim.outcomes.metrics import METRICS, RANKS, TIMES
-from tests.sim.metrics.small_runs import LINE, PAIR, THIN, flow, run
+from tests.sim.metrics.small_runs import FRAME_METRICS, LINE, PAIR, THIN, flow, run
 
 POWER_METRICS = {"energy_wh", "battery_wh", "charge_share_least", "temperature_c_most"}
+POWER_METRICS |= {"charge_share_mean", "battery_cycles_mean", "battery_cycles_most"}
 
 WORKFLOW_METRICS = {metric for metric in METRICS if metric.startswith("workflow_")}
 """The metrics that need a workflow's file. `test_workflow_replay.py` works them out by hand."""
@@ -309,6 +310,7 @@ def test_metrics_have_the_values_worked_out_by_hand(name):
 
 def test_every_metric_has_a_value_worked_out_by_hand():
     checked = {metric for case in CASES.values() for metric in case.expected}
+    checked |= {*FRAME_METRICS, "packets_looped"}  # in `test_frame_counts.py`
     assert checked | POWER_METRICS | WORKFLOW_METRICS | TOKEN_METRICS | CLIENT_METRICS == set(
         METRICS
     )

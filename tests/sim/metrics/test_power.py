@@ -115,6 +115,43 @@ def test_killed_and_unfinished_runs_count_under_every_driver(scenario, driver):
     if driver != "real":  # There, the run times depend on the computer's load.
         assert metrics["energy_wh"] == pytest.approx(2 * 240 / 3_600, rel=1e-3)
         assert used_wh == pytest.approx((4 * 75 + 300) / 3_600, rel=1e-3)
+        cycles = [(seconds * 75 + 300) / 3_600 / 200 for seconds in (2, 4)]
+        assert metrics["battery_cycles_most"] == pytest.approx(cycles[1], rel=1e-3)
+        assert metrics["battery_cycles_mean"] == pytest.approx(sum(cycles) / 2, rel=1e-3)
+
+
+def power_metrics(scenario, keys, start_charge):
+    text = f'{keys}\nsample_every = "2h"\n[node]\nstart_charge = {start_charge}\n{LAMP}'
+    return RunMetrics(run_experiment(scenario(text), "heap", 1)).values
+
+
+def test_the_mean_charge_and_the_cycles_of_two_idle_orbits(scenario):
+    """Each night takes 25 Wh in 20 minutes. They are back after 18.75, and then it stays full."""
+    metrics = power_metrics(scenario, 'members = ["a"]\nduration = "2h"', 1)
+    assert metrics["charge_share_mean"] == pytest.approx(1 - 25 / 200 / 2 * (20 + 18.75) / 60)
+    assert metrics["battery_cycles_mean"] == pytest.approx(2 * 25 / 200)
+
+
+def test_an_empty_battery_wears_no_further(scenario):
+    """Its 10 Wh last for 8 of the night's 20 minutes."""
+    metrics = power_metrics(scenario, 'members = ["a"]\nduration = "20m"', 0.05)
+    assert metrics["charge_share_mean"] == pytest.approx(0.05 / 2 * 8 / 20)
+    assert metrics["battery_cycles_most"] == pytest.approx(0.05)
+
+
+def test_the_cycles_of_a_restarted_node_add_up(scenario):
+    """It runs for 5 minutes at each end of the night."""
+    keys = """
+    members = ["a"]
+    duration = "20m"
+    timeline = [
+      { at = "5m", do = "kill", nodes = ["a"] },
+      { at = "15m", do = "restart", nodes = ["a"] },
+    ]
+    """
+    metrics = power_metrics(scenario, keys, 0.5)
+    assert metrics["battery_cycles_mean"] == pytest.approx(75 * 10 / 60 / 200)
+    assert metrics["charge_share_mean"] == pytest.approx(0.5 - 25 / 200 / 2)
 
 
 @pytest.mark.parametrize("worked_s", [0, 120])
