@@ -6,7 +6,9 @@ published paper, and `meshsim field` compares meshd with other simulators.
 
 from __future__ import annotations
 
+import re
 import warnings
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -65,6 +67,17 @@ Width = Annotated[
         "page.",
     ),
 ]
+XLabel = Annotated[str | None, typer.Option(help="Label of the x axis, as plain text.")]
+YLabel = Annotated[str | None, typer.Option(help="Label of the y axis, as plain text.")]
+Title = Annotated[str | None, typer.Option(help="Title above the figure, as plain text.")]
+SeriesLabels = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--label",
+        help="New name for a series in the legend, as OLD=NEW, such as "
+        "'link.loss = 0.2=heavy loss'. Repeatable.",
+    ),
+]
 
 
 def figure(
@@ -75,6 +88,10 @@ def figure(
     by: By = None,
     after: After = 0.0,
     width: Width = results.COLUMN_IN,
+    xlabel: XLabel = None,
+    ylabel: YLabel = None,
+    title: Title = None,
+    label: SeriesLabels = None,
 ) -> None:
     """Draw a publication-ready figure from saved results.
 
@@ -90,6 +107,7 @@ def figure(
         raise InputError("bad-options", "give --cdf or --metric, not both")
     if metric and after:
         print_warnings(["--after has no effect without --cdf: a metric covers its whole run"])
+    series = _series_names(label or ())
     with warnings.catch_warnings(record=True) as caught:
         loaded = results.load(*folders)
     print_warnings(str(each.message) for each in caught)
@@ -98,6 +116,7 @@ def figure(
             drawn = loaded.sweep(metric, x=by)
         else:
             drawn = loaded.cdf(cdf or "latency_ms", by=by, after_s=after)
+        drawn = drawn.labelled(xlabel=xlabel, ylabel=ylabel, title=title, series=series)
         drawn = replace(drawn, width_in=width)
         files = [Path(each) for each in out if not is_stdout(each)]
         if len(files) < len(out):
@@ -106,6 +125,18 @@ def figure(
         else:
             drawn.save(*files)
             print_line(*files)
+
+
+def _series_names(options: Iterable[str]) -> dict[str, str]:
+    """Parse the values of `--label`. An equals sign between two spaces is part of a name."""
+    names = {}
+    for option in options:
+        old, *new = re.split(r"(?<! )=|=(?! )", option, maxsplit=1)
+        if not new or old in names:
+            advice = "give each series once, as OLD=NEW without spaces around that ="
+            raise InputError("bad-options", f"--label {option!r}: {advice}")
+        names[old] = new[0]
+    return names
 
 
 # --- meshsim reproduce ----------------------------------------------------------------------------

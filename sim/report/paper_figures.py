@@ -11,8 +11,9 @@ import base64
 import html
 import io
 import re
+import textwrap
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf, isfinite
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -21,7 +22,7 @@ import numpy as np
 
 from meshd.host.adapters.output_file import is_stream, write_file
 from meshd.orbits.contacts.trajectory import FloatArray
-from protocols.errors import InputError
+from protocols.errors import InputError, NotFound
 from sim.outcomes.durations import Durations
 from sim.report.confidence import SEEDS_NEEDED, TOO_FEW_SEEDS, ConfidenceInterval, mean_band
 from sim.report.units import format_number
@@ -45,6 +46,12 @@ GREY = "#777777"
 
 FONT = "STIXGeneral"
 """Font of all text in a figure. It resembles Times and ships with matplotlib."""
+
+CHARACTER_IN = 0.06
+"""Width that is allowed for each character of a user's label, in inches."""
+
+MARGIN_IN = 0.6
+"""The part of a figure's width or height that the label of an axis cannot use, in inches."""
 
 CURVE_POINTS = 600
 """Number of quantiles at which a CDF is drawn."""
@@ -100,6 +107,36 @@ class PaperFigure:
     width_in: float = COLUMN_IN
     height_in: float = 2.1
 
+    def labelled(
+        self,
+        *,
+        xlabel: str | None = None,
+        ylabel: str | None = None,
+        title: str | None = None,
+        series: Mapping[str, str] | None = None,
+    ) -> PaperFigure:
+        """Return a copy of the figure with other labels, which are plain text and not TeX.
+
+        Args:
+            xlabel: The label of the x axis. None keeps it, and "" removes it.
+            ylabel: The same for the y axis.
+            title: A title above the figure.
+            series: New names for entries of the legend, by their present names. If there is no
+                such entry, `save` raises `NotFound` with the code "no-figure".
+        """
+
+        def paint(axes: Axes) -> None:
+            self.paint(axes)
+            _rename_series(axes, series or {})
+            if xlabel is not None:
+                axes.set_xlabel(_wrapped(xlabel, axes.figure.get_figwidth() - MARGIN_IN))
+            if ylabel is not None:
+                axes.set_ylabel(_wrapped(ylabel, axes.figure.get_figheight() - MARGIN_IN))
+            if title:
+                _add_title(axes, title)
+
+        return replace(self, paint=paint)
+
     def save(self, *paths: str | Path) -> None:
         """Write the figure to each path, as PDF, SVG or PNG according to its suffix.
 
@@ -123,6 +160,45 @@ class PaperFigure:
                 figure.savefig(out, format=suffix[1:], dpi=300, metadata=_NO_DATE[suffix])
                 data = _with_font(out.getvalue()) if suffix == ".svg" else out.getvalue()
                 write_file(path, [data])
+
+
+def _rename_series(axes: Axes, names: Mapping[str, str]) -> None:
+    """Rename entries of the legend, keeping their counts of failures, and lay it out again."""
+    handles, labels = axes.get_legend_handles_labels()
+    renamed = list(labels)
+    for old, new in names.items():
+        found = [n for n, label in enumerate(labels) if label == old] or [
+            n for n, label in enumerate(labels) if label.startswith(f"{old} (")
+        ]
+        if not found:
+            present = ", ".join(map(repr, labels)) or "none, since it has no legend"
+            raise NotFound("no-figure", f"no series is called {old!r}; the figure has {present}")
+        for number in found:
+            renamed[number] = new + labels[number].removeprefix(old)
+    if names:
+        for legend in filter(None, (*axes.figure.legends, axes.get_legend())):
+            legend.remove()
+        _draw_legend(axes, handles, renamed)
+
+
+def _wrapped(text: str, room_in: float) -> str:
+    """Break a text into lines that fit. matplotlib's own wrapping takes dollar signs for TeX."""
+    width = max(1, int(room_in / CHARACTER_IN))
+    return "\n".join(textwrap.fill(line, width) for line in text.splitlines())
+
+
+def _add_title(axes: Axes, title: str) -> None:
+    """Put a title above the axes and the legend.
+
+    matplotlib would draw a figure's title and its legend on top of each other.
+    """
+    figure = axes.figure
+    title = _wrapped(title, figure.get_figwidth())
+    if figure.legends:
+        figure.legends[0].set_title(title)
+        figure.legends[0].get_title().set_multialignment("center")
+    else:
+        figure.suptitle(title, fontsize="medium")
 
 
 def _with_font(svg: bytes) -> bytes:
@@ -151,7 +227,10 @@ def line_style(number: int) -> dict[str, str]:
 
 def add_legend(axes: Axes) -> None:
     """Add a legend above the axes, where it hides no data, in as many columns as fit."""
-    handles, labels = axes.get_legend_handles_labels()
+    _draw_legend(axes, *axes.get_legend_handles_labels())
+
+
+def _draw_legend(axes: Axes, handles: Sequence[Any], labels: Sequence[str]) -> None:
     if labels:
         entry_in = 0.42 + 0.052 * max(map(len, labels))
         columns = max(1, int(axes.figure.get_figwidth() / entry_in))
