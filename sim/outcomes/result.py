@@ -26,6 +26,9 @@ from sim.scenario.schema import WHOLE_MODES, Expectation, Scenario
 LATENESS_MAX_MS = 1_000.0
 """Lag behind real time above which an overloaded computer may explain unmet expectations."""
 
+LINK_ROWS_MAX = 12
+"""Maximum number of cut and mended links that a run's summary lists one by one."""
+
 
 class RunResult(msgspec.Struct, frozen=True):
     """The summary of a run that `meshsim run` prints.
@@ -224,9 +227,19 @@ def _congestion_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str
 
 
 def _timeline_rows(result: RunResult) -> list[tuple[str, str]]:
-    """Format the actions of the timeline, except letters, which have a row of counts."""
-    actions = (each for each in result.timeline if each[1] != "post")
-    return [(f"at {at:g} s", f"{what} {_few(nodes)}") for at, what, nodes in actions]
+    """Format the actions of the timeline, except letters, which have a row of counts.
+
+    If many links were cut or mended, one row counts them instead.
+    """
+    counts = Counter(what for _, what, _ in result.timeline)
+    is_many = counts["cut"] + counts["mend"] > LINK_ROWS_MAX
+    counted = ("post", "cut", "mend") if is_many else ("post",)
+    actions = (each for each in result.timeline if each[1] not in counted)
+    rows = [(f"at {at:g} s", f"{what} {_few(nodes)}") for at, what, nodes in actions]
+    if is_many:
+        text = f"{counts['cut']:,} cut, {counts['mend']:,} mended; result.json lists them"
+        rows.append(("links", text))
+    return rows
 
 
 def _emulation_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
