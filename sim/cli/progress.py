@@ -3,6 +3,7 @@
 Simulated time is a poor measure of progress: the first instant, in which all nodes start, may take
 longer to compute than the following minute. `WorkModel` therefore estimates the CPU time needed to
 reach each instant, and scales that estimate by how long the work so far has really taken.
+A run with work that the model does not know, such as a script's, shows no time remaining.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from meshd.host.adapters.terminal import live_progress
 from meshd.orbits.sky import parse_duration
 from protocols.types import SECOND, Instant
 from sim.experiment import TimeCallback
-from sim.scenario.modes import TRAFFIC, can_fail
+from sim.scenario.modes import QUICK_ACTIONS, TRAFFIC, can_fail
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.topology import Topology, roster_of
 
@@ -107,8 +108,7 @@ class WorkModel:
 
         Args:
             since: An instant after the nodes have started, if `spent_s` counts only from then. The
-                model knows nothing of jobs and scripts, so only the speed after the start shows
-                what they cost.
+                speed of the start says little about that of the rest.
         """
         before = 0 if since is None else self.until(since)
         done = self.until(at) - before
@@ -119,9 +119,20 @@ class WorkModel:
         return (total - done) * (spent_s + prior) / max(done + prior, 1e-9)
 
 
+def is_predictable(scenario: Scenario) -> bool:
+    """Return whether `WorkModel` knows all the work of a scenario.
+
+    A script or a job may begin any amount of work at any time, so that not even the speed so far
+    tells the time remaining.
+    """
+    if scenario.script or scenario.jobs or scenario.letters or scenario.laser_failures:
+        return False
+    return all(isinstance(action, QUICK_ACTIONS) for action in scenario.timeline)
+
+
 @contextmanager
 def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator[TimeCallback]:
-    """Show a run's progress and remaining time on stderr while the block runs.
+    """Show a run's progress on stderr while the block runs, with the time left if it is known.
 
     Yields the callback to which the driver reports the current simulated time.
     """
@@ -131,6 +142,7 @@ def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator
     now = start
     settled_at: Instant | None = None
     start_up_s = 0.0
+    has_estimate = is_predictable(scenario)
 
     def advance(at: Instant) -> None:
         nonlocal now, settled_at, start_up_s
@@ -143,10 +155,12 @@ def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator
         spent_s = time.monotonic() - began
         if topology.is_lazy:  # the work depends on which nodes become whole
             return f"simulating a lattice ... {spent_s:.0f} s so far"
-        left_s = model.seconds_left(now, spent_s - start_up_s, settled_at)
-        left = format_duration(max(1, round(left_s)))
         done = f"{(now - start) // SECOND} of {scenario.duration_ns / SECOND:.0f} s"
-        return f"simulating ({mode}) ... {done} in {spent_s:.0f} s, about {left} left"
+        line = f"simulating ({mode}) ... {done} in {spent_s:.0f} s"
+        if not has_estimate:
+            return line
+        left_s = model.seconds_left(now, spent_s - start_up_s, settled_at)
+        return f"{line}, about {format_duration(max(1, round(left_s)))} left"
 
     with live_progress(describe):
         yield advance
