@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import reprlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields
 from datetime import UTC, datetime, timedelta
@@ -9,11 +10,14 @@ from functools import cached_property, lru_cache, partial
 from math import nan
 from operator import attrgetter
 from os import PathLike
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, get_args
 
 import numpy as np
 
+from meshd.base.intake.places import Point, split_places
 from meshd.host.adapters.terminal import print_warning
+from meshd.host.adapters.user_files import is_file
 from meshd.host.offline import LatticeContext, OfflineContext, OfflineSource
 from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.contacts.open_links import OpenLinks
@@ -21,7 +25,7 @@ from meshd.orbits.lattice import Lattice
 from meshd.orbits.sky.places import place_in, site_in
 from meshd.orbits.sky.sources import LoadedSky
 from meshd.orbits.sky.staleness import describe_stale_elements
-from meshd.orbits.sky.stations import to_fixed
+from meshd.orbits.sky.stations import GroundStation, to_fixed
 from meshd.orbits.sky.timescale import DAY, FloatArray, IntArray, format_time, parse_time
 from meshd.queries.answer import (
     ROUTE_WINDOW_NS,
@@ -36,7 +40,6 @@ from meshd.queries.query import RouteQuery
 from meshd.queries.snapshots import POSSIBLE_SETTINGS, lattice_links, possible_links, sites_within
 from protocols.errors import InputError
 from protocols.types import MICROSECOND, SECOND, Duration, Instant
-from sim.drivers.scripts.station_arguments import Stations, station_texts
 from sim.scenario.function_objects import FunctionObject, raising_failures
 from sim.scenario.times import RunTime, TimeSpan, datetime_ns, from_numpy, span_ns, unix_instant
 
@@ -55,6 +58,9 @@ When: TypeAlias = RunTime | None
 
 Texts: TypeAlias = str | PathLike[str] | Iterable[str | PathLike[str]]
 """One value of a repeatable option, or several."""
+
+Stations: TypeAlias = str | PathLike[str] | Iterable[Any]
+"""Text as `--stations` takes it, a file, coordinates by name, or a list of texts and tuples."""
 
 Weight: TypeAlias = Literal["delay_ms", "length_km", "rate_bps"]
 """The quantities that a matrix of links can hold."""
@@ -369,3 +375,41 @@ def _instant_of(at: When, zero: Instant) -> Instant:
     if isinstance(at, datetime):
         return datetime_ns(at)
     return unix_instant(at) or zero + span_ns(at)
+
+
+def station_texts(given: Stations) -> list[str]:
+    """Return one text for each station or file, or raise InputError "bad-station"."""
+    if isinstance(given, str):
+        return [given] if is_file(Path(given)) else split_places([given])
+    if not isinstance(given, Iterable):
+        return _entry_texts(given)
+    entries = [from_numpy(each) for each in (given.items() if hasattr(given, "items") else given)]
+    if any(isinstance(each, float) for each in entries):  # The list is itself one point.
+        return _entry_texts(entries)
+    return [text for entry in entries for text in _entry_texts(entry)]
+
+
+def _entry_texts(entry: Any) -> list[str]:
+    match entry:
+        case str():
+            places = station_texts(entry)
+            # An entry such as "London, Ontario=42.98,-81.25" is one point with a comma in its name.
+            is_point = entry.count("=") == 1 and ";" not in entry and "=" in places[-1]
+            return [entry] if is_point else places
+        case PathLike():
+            return [str(Path(entry).expanduser().absolute())]
+        case int() | Point():  # Hypatia's stations have numbers.
+            return [str(entry)]
+        case GroundStation(name, latitude, longitude, height_km, blocked):
+            suffix = f"@{blocked.to_text()}" if blocked else ""
+            return [f"{name}={latitude},{longitude},{height_km * 1e3}{suffix}"]
+        case [name, str(coordinates)]:
+            return [f"{name}={coordinates}"]
+        case [name, numbers] if isinstance(from_numpy(numbers), Sequence):
+            return [f"{name}={','.join(map(str, numbers))}"]
+        case [str(name), *numbers] if len(numbers) > 1:
+            return _entry_texts((name, numbers))
+        case [latitude, *_] if not isinstance(latitude, str):
+            return _entry_texts(("", entry))
+    advice = "give a city, a file, (NAME, LATITUDE, LONGITUDE) or {NAME: (LATITUDE, LONGITUDE)}"
+    raise InputError("bad-station", f"{reprlib.repr(entry)} is not a station: {advice}")

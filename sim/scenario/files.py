@@ -59,7 +59,6 @@ from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
 from sim.scenario.schema import (
     Hardware,
-    LaserFailures,
     Liveness,
     NodeRules,
     Scenario,
@@ -252,6 +251,7 @@ def check_scenario(scenario: Scenario) -> None:
             check(_check_instant, scenario, text, where)
         if scenario.liveness is not None:
             check(_check_liveness, scenario.liveness, scenario)
+        check(_check_laser_failures, scenario)
     check(_check_craft, scenario.node)
     check(_parse, parse_time, scenario.epoch, "epoch")
     for key in ("jobs", "timeline"):
@@ -259,8 +259,6 @@ def check_scenario(scenario: Scenario) -> None:
             check(_check_action, action, f"{key}[{index}].")
     if scenario.truth:
         check(_check_truth, scenario.truth, scenario)
-    if scenario.laser_failures and not faults:
-        check(_check_laser_failures, scenario.laser_failures, scenario)
     for rule in (_check_parts, check_names, _check_packets, _check_hardware, _check_lifetimes):
         check(rule, scenario)
     if faults:
@@ -335,8 +333,11 @@ def _check_truth(truth: Truth, scenario: Scenario) -> None:
         raise ScenarioError(f"{message}: remove one of the two", "liveness")
 
 
-def _check_laser_failures(failures: LaserFailures, scenario: Scenario) -> None:
+def _check_laser_failures(scenario: Scenario) -> None:
     """Check that `[laser_failures]` describes one model, and that it begins in time."""
+    failures = scenario.laser_failures
+    if not failures:
+        return
     if (failures.share is msgspec.UNSET) == (failures.mttf is msgspec.UNSET):
         message = 'give either share, such as 0.1, or mttf, such as "10m"'
         raise ScenarioError(message, "laser_failures")

@@ -36,7 +36,7 @@ def laser_cuts(scenario: Scenario, topology: Topology, seed: int) -> list[tuple[
         message = "laser_failures needs all links in advance, and `publish-sky` changes them"
         raise ScenarioError(f"{message}: use `cut`", "laser_failures")
     begin = scenario.start + parse_duration(failures.at)
-    end = failures_end(scenario, topology)
+    end = _failures_end(scenario, topology)
     links = topology.links_during(begin, end, lasers_only=True)
     if not links:
         message = "no two satellites have a link that could fail: remove laser_failures"
@@ -56,7 +56,18 @@ def laser_cuts(scenario: Scenario, topology: Topology, seed: int) -> list[tuple[
     return cuts
 
 
-def failures_end(scenario: Scenario, topology: Topology) -> Instant:
+def overrun_warnings(scenario: Scenario, topology: Topology, now: Instant) -> Iterator[str]:
+    """Yield a warning if a script has run beyond the time for which failures were sampled."""
+    failures = scenario.laser_failures
+    if not (failures and failures.mttf and scenario.script) or scenario.liveness is not None:
+        return
+    end = _failures_end(scenario, topology)
+    if now > end:
+        end_s = (end - scenario.start) / SECOND
+        yield f"laser_failures: no laser has failed after {end_s:g} s; raise `duration`"
+
+
+def _failures_end(scenario: Scenario, topology: Topology) -> Instant:
     """Return the time from which no more lasers fail. A script may run past the scenario's end."""
     if scenario.liveness is not None:
         return scenario.start + parse_duration(scenario.liveness.at)

@@ -218,6 +218,7 @@ CONSTELLATIONS = (
     Limit(
         "parts in the inputs of a scenario's job", "sim.scenario:JOB_PARTS_MAX", "", "bad-scenario"
     ),
+    Limit("laser failures in a run", "sim.scenario:LASER_FAILURES_MAX", "", "bad-scenario"),
     Limit("fixed nodes of a scenario's job", "sim.scenario:FIXED_NODES_MAX", "", "bad-scenario"),
     Limit(
         "size of a script's transfer that moves as letters",

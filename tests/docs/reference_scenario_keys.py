@@ -36,6 +36,7 @@ OVERRIDES = {LinkRules: LinkPolicy, Hardware: NodeRules}
 """The record that a table overrides. It explains the keys that have no docstring of their own."""
 
 FURTHER_READING = {
+    "laser_failures": "[Lasers that fail](../simulation/faults.md#lasers-that-fail)",
     "link": "the [link policy](constellations.md#link-policy) and "
     "[access profiles](../research/access.md)",
     "node": "[spacecraft files](../research/spacecraft.md)",

@@ -59,7 +59,7 @@ def step(calls: str, *meshes: Simulation) -> None:
 def test_it_has_every_member_of_an_experiments_mesh_with_its_help():
     with Simulation(PAIR) as mesh:
         for name in dir(mesh._run.calls):
-            assert name.startswith("_") or (hasattr(mesh, name) and name not in vars(Simulation))
+            assert name.startswith("_") or (name in dir(mesh) and name not in vars(Simulation))
     assert inspect.signature(Simulation.send) == inspect.signature(ExperimentMesh.send)
     assert Simulation.send.__doc__ == ExperimentMesh.send.__doc__
 

@@ -11,7 +11,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial, wraps
-from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
 
 from meshd.orbits.contacts.plan import ContactPlan
 from protocols.types import Instant
@@ -20,6 +20,9 @@ from sim.drivers.scripts.stepped_run import SteppedRun
 from sim.outcomes.outcome import PairContacts
 from sim.scenario.errors import ScenarioError
 
+if TYPE_CHECKING:
+    from sim.predicted_sky import PredictedSky
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -27,7 +30,7 @@ READING_CALLS = frozenset(
     (
         *("packet", "letter", "job", "is_right", "was_damaged", "problems", "usage", "work"),
         *("satellites_over", "state", "states", "shard_runs", "metrics", "table", "answer"),
-        *("requests", "distance_km"),
+        *("requests", "distance_km", "links"),
     )
 )
 """The calls that leave a run unchanged. They are not recorded, and work after it has ended."""
@@ -79,6 +82,7 @@ class BlockingMesh:
     stations: Final[tuple[str, ...]] = _property(ExperimentMesh.stations)
     plan: Final[ContactPlan | None] = _property(ExperimentMesh.plan)
     contacts: Final[tuple[PairContacts, ...]] = _property(ExperimentMesh.contacts)
+    sky: Final[PredictedSky] = _property(ExperimentMesh.sky)
     now: Final[Instant] = _property(ExperimentMesh.now)
     now_s: Final[float] = _property(ExperimentMesh.now_s)
 
@@ -127,6 +131,7 @@ class BlockingMesh:
     shard_runs = _blocking(ExperimentMesh.shard_runs)
     requests = _blocking(ExperimentMesh.requests)
     distance_km = _blocking(ExperimentMesh.distance_km)
+    links = _blocking(ExperimentMesh.links)
     metrics = _blocking(ExperimentMesh.metrics)
     table = _blocking(ExperimentMesh.table)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 from msgspec.structs import astuple
@@ -25,6 +26,9 @@ from sim.scenario.schema import WHOLE_MODES
 from sim.scenario.times import RunTime, instant_of
 from sim.world import World
 
+if TYPE_CHECKING:
+    from sim.predicted_sky import PredictedSky
+
 TABLES = ("nodes", "links", "metrics", *RUN_TABLES)
 """The names of the tables that `MeshObserver.table` returns."""
 
@@ -35,6 +39,41 @@ class MeshObserver:
     def __init__(self, runner: ScenarioRunner) -> None:
         self._runner = runner
         self._mesh = runner.mesh
+
+    @property
+    def sky(self) -> PredictedSky:
+        """The predicted positions, links and routes, by default those of the present instant.
+
+        Times count from the start of the run. Faults and `[truth]` do not change the prediction.
+        Queries call your own link and routing functions again.
+
+        Raises:
+            Unsupported: If the scenario has `members` instead of orbits.
+        """
+        from sim.predicted_sky import RunSky  # Most runs need none of the queries that it imports.
+
+        runner = self._runner
+        if runner.setting.sky is None:
+            raise Unsupported("members have no sky: use `constellation` or `catalog`")
+        return RunSky(runner.setting, runner.scenario.start, self._mesh.now)
+
+    def links(self, *, lasers_only: bool = False) -> list[tuple[str, str]]:
+        """Return the sorted pairs of nodes that have a cable or a predicted contact now.
+
+        Faults and `[truth]` do not change the list. It is available in every mode and driver.
+
+        Args:
+            lasers_only: Leave out the links of ground stations.
+
+        Raises:
+            Unsupported: In a lattice with `whole = "reached"`, which has no list of links.
+        """
+        setting = self._runner.setting
+        if setting.is_lazy:
+            advice = 'use `sky.graph(around=NAME)`, or set node.whole = "all"'
+            raise Unsupported(f"this lattice has no list of links: {advice}")
+        now = self._mesh.now
+        return setting.links_during(now, now + 1, lasers_only=lasers_only)
 
     async def state(self, node: str, *, seen_by: str | None = None) -> NodeState:
         """Return a node's charge, temperature, sunlight, work and links.

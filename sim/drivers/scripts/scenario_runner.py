@@ -40,6 +40,7 @@ from sim.scenario.actions import (
     Submit,
 )
 from sim.scenario.errors import ScenarioError
+from sim.scenario.laser_failures import overrun_warnings
 from sim.scenario.modes import obstacle_to_flows
 from sim.scenario.node_selection import affected_nodes, as_names
 from sim.scenario.schedule import HOLDER, ScheduledAction, ends_of, schedule_of
@@ -322,6 +323,7 @@ class ScenarioRunner:
         self.bounds.check_planned(self.mesh.now)
         self.bounds.check_losses()
         self.warnings += self.bounds.doubtful_losses()
+        self.warnings += overrun_warnings(self.scenario, self.setting, self.mesh.now)
         await self.mesh.sample()
         return await self.outcome()
 
