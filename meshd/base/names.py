@@ -135,12 +135,16 @@ def matching_nodes(known: Sequence[str], patterns: Iterable[str]) -> tuple[str, 
     Raises:
         NotFound: "unknown-site" if a name or pattern matches no node.
     """
-    by_fold = {fold(name): name for name in known}
+    exact = set(known)
+    by_fold: dict[str, str] = {}
     chosen: set[str] = set()
     for pattern in patterns:
         if "*" in pattern or "?" in pattern:
             matches = {name for name in known if fnmatchcase(name.casefold(), pattern.casefold())}
+        elif pattern in exact:  # This spares folding the names of the whole fleet.
+            matches = {pattern}
         else:
+            by_fold = by_fold or {fold(name): name for name in known}
             matches = {by_fold[fold(pattern)]} if fold(pattern) in by_fold else set()
         if not matches:
             raise not_found("unknown-site", "node", pattern, known)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from itertools import chain, islice
 
 import msgspec
 from msgspec.structs import replace
@@ -193,7 +194,7 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
     if placement.nodes or (is_narrowed and not context.node.roll_calls):
         for work in {shard.stage: spec.work(shard) for shard in spec.shards}.values():
             _check_settings(context, spec, work)
-    return list(dict.fromkeys(node for nodes in allowed for node in nodes))
+    return list(dict.fromkeys(chain.from_iterable(allowed)))
 
 
 def candidate_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
@@ -231,7 +232,8 @@ def _check_kind(
 ) -> None:
     """Raise "no-candidates", with advice, if too few nodes run one kind of work."""
     copies = rule_of(spec.verify).copies
-    able = sum(offers_kind(beacon, kind) for beacon in beacons.values())
+    offering = (beacon for beacon in beacons.values() if offers_kind(beacon, kind))
+    able = len(list(islice(offering, copies)))
     if able >= copies:
         return
     working = [node for node, beacon in beacons.items() if beacon.slots]
@@ -261,9 +263,8 @@ def _allowed_nodes(
     nodes = list(beacons)
     refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
-    needs_upgrade = not context.node.roll_calls and any(
-        beacons[node].slots and context.node.router.directory.is_too_old(node) for node in nodes
-    )
+    outdated = filter(context.node.router.directory.is_too_old, refused)
+    needs_upgrade = not context.node.roll_calls and any(beacons[node].slots for node in outdated)
     is_short = len(able_nodes) < copies
     if len(refused) == len(nodes) or (is_short and (features_of(spec) or needs_upgrade)):
         unable = [node for node in nodes if node not in able_nodes]
