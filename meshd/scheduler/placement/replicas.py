@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import heapq
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Set
+from typing import NamedTuple
 
+from meshd.routing.route_cache import Delays
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.routing.tolerances import STEADY
@@ -35,8 +38,8 @@ def choose_replicas(
     taken: Collection[NodeId],
     ends_at: Instant,
     now: Instant,
-) -> list[NodeId]:
-    """Return the nodes that could replicate a job's state, best first.
+) -> Iterator[NodeId]:
+    """Yield the nodes that could replicate a job's state, best first.
 
     Only nodes that accept remote work and are in `STEADY` contact at every sampled time qualify,
     and none that is too old or behind a link below `REPLICA_RATE_MIN_BPS`. They rank as follows:
@@ -47,37 +50,94 @@ def choose_replicas(
     3. Orbital planes with fewer replicas come first.
     4. Nearer nodes come first.
 
+    The ranking is lazy: it examines nodes from the nearest outwards, and the rest of the fleet only
+    when every plane has had its turn. Take what you need before the router or the loads change.
+
     Args:
         taken: Nodes that already hold a replica. They and `me` are not returned.
         ends_at: The job's deadline.
     """
-    delays = router.delays_from(me, now)
-    rates = RouteRates(me, router)
-    near = [
-        node
-        for node, (beacon, _) in loads.view(now).items()
-        if node not in taken and node != me and beacon.kinds
-        if node in delays and not STEADY.is_gap(delays[node])
-        if node not in router.directory.suspects and not router.directory.is_too_old(node)
-        if rates.slowest_bps(node, now) >= REPLICA_RATE_MIN_BPS
-    ]
-    if not near:
-        return []
-    later = [router.peek_delays_from(me, at) for at in _sample_times(router, ends_at, now)]
-    ranked: list[tuple[Duration, bool, Duration, NodeId]] = []
-    for node in near:
-        if any(node not in table or STEADY.is_gap(table[node]) for table in later):
-            continue
-        worst_ns = max(delays[node], *(table[node] for table in later))
-        is_ground = router.geometry.is_ground(router.directory.site(node))
-        ranked.append((worst_ns // RANK_STEP_NS, is_ground, delays[node], node))
     in_plane = Counter(plane_of(router, node) for node in (me, *taken))
-    spread: list[tuple[Duration, bool, int, Duration, NodeId]] = []
-    for gap, is_ground, trip_ns, node in sorted(ranked):
-        plane = plane_of(router, node)
-        spread.append((gap, is_ground, in_plane[plane], trip_ns, node))
+
+    def add_to_plane(option: _Option) -> _Rank:
+        plane = plane_of(router, option.node)
+        ahead = in_plane[plane]
         in_plane[plane] += 1
-    return [node for *_, node in sorted(spread)]
+        return _Rank(option.gap_steps, option.is_ground, ahead, option.delay_ns, option.node)
+
+    deferred = []
+    inferior = []
+    for option in _options(router, loads, me, taken, ends_at, now):
+        if option.gap_steps or option.is_ground:
+            inferior.append(option)
+        elif (rank := add_to_plane(option)).ahead_in_plane:
+            deferred.append(rank)
+        else:
+            yield option.node  # It is the best in every respect, and all others are farther away.
+    deferred += map(add_to_plane, sorted(inferior))
+    yield from (rank.node for rank in sorted(deferred))
+
+
+class _Option(NamedTuple):
+    """A node that qualifies as a replica, with its merits in the order of their importance."""
+
+    gap_steps: int
+    """The worst delay at any sampled time, in whole multiples of `RANK_STEP_NS`."""
+    is_ground: bool
+    delay_ns: Duration
+    node: NodeId
+
+
+class _Rank(NamedTuple):
+    """The sort key of an `_Option`, once the better options in its orbital plane are counted."""
+
+    gap_steps: int
+    is_ground: bool
+    ahead_in_plane: int
+    """The number of replicas and better options in the node's orbital plane."""
+    delay_ns: Duration
+    node: NodeId
+
+
+def _options(
+    router: Router,
+    loads: LoadTable,
+    me: NodeId,
+    taken: Collection[NodeId],
+    ends_at: Instant,
+    now: Instant,
+) -> Iterator[_Option]:
+    """Yield the nodes that qualify for `choose_replicas`, by their present delay and then by id."""
+    directory = router.directory
+    reports = loads.view(now)
+    rates = RouteRates(me, router)
+    later: list[Delays] = []
+    for delay_ns, node in _nearest_first(router.delays_from(me, now), reports.keys()):
+        if STEADY.is_gap(delay_ns):
+            return
+        if node in taken or node == me or not reports[node][0].kinds:
+            continue
+        if node in directory.suspects or directory.is_too_old(node):
+            continue
+        if rates.slowest_bps(node, now) < REPLICA_RATE_MIN_BPS:
+            continue
+        if not later:
+            later = [router.peek_delays_from(me, at) for at in _sample_times(router, ends_at, now)]
+        delays_ns = [delay_ns, *(table.get(node) for table in later)]
+        if None not in delays_ns and not STEADY.is_gap(worst_ns := max(delays_ns)):
+            is_ground = router.geometry.is_ground(directory.site(node))
+            yield _Option(worst_ns // RANK_STEP_NS, is_ground, delay_ns, node)
+
+
+def _nearest_first(delays: Delays, nodes: Set[NodeId]) -> Iterator[tuple[Duration, NodeId]]:
+    """Return those of `nodes` that are reachable, each after its delay, in ascending order.
+
+    A lattice also estimates the delays to distant nodes that its table does not list.
+    """
+    nearest = delays.nearest()
+    listed = ((delays[node], node) for node in nearest if node in nodes)
+    estimated = sorted((delays[node], node) for node in nodes - set(nearest) if node in delays)
+    return iter(heapq.merge(listed, estimated))
 
 
 def _sample_times(router: Router, ends_at: Instant, now: Instant) -> list[Instant]:

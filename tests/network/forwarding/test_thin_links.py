@@ -202,4 +202,4 @@ def test_no_guardian_is_chosen_behind_a_link_that_heartbeats_would_fill(
     node = world.node("ground")
     me = world.host("ground").id
     chosen = choose_replicas(node.router, node.scheduler.loads, me, (), world.now + HOUR, world.now)
-    assert len(chosen) == count
+    assert len(list(chosen)) == count

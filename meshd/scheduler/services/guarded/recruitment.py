@@ -6,7 +6,8 @@ Otherwise its guardians are chosen like those of a job, among the nodes in conta
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from itertools import chain, islice
 
 from meshd.routing.router import Router
 from meshd.routing.tolerances import STEADY
@@ -71,19 +72,17 @@ class Recruitment:
         router = self._router
         definition = group.definition
 
-        def reachable_until(ends_at: Instant) -> list[NodeId]:
-            return [
-                node
-                for node in self._ranked(definition.spec, taken, ends_at, now)
-                if not self.is_grounded(definition, node)
-            ]
+        def reachable_until(ends_at: Instant) -> Iterator[NodeId]:
+            ranked = self._ranked(definition.spec, taken, ends_at, now)
+            return (node for node in ranked if not self.is_grounded(definition, node))
 
         until = contact_horizon(router, now)
         soon = min(until, now + AHEAD_MAX_NS)
         is_grounded = self.is_grounded(definition, self._me)
         able = reachable_until(now if is_grounded else soon)
-        hub = able[0] if able and is_grounded else self._me
-        steady = steady_guardians(router, hub, able, soon, now)
+        best = list(islice(able, 1))
+        hub = best[0] if best and is_grounded else self._me
+        steady = steady_guardians(router, hub, chain(best, able), soon, now)
         if definition.in_orbit:
             return steady
         if steady and until > soon:
@@ -120,20 +119,24 @@ class Recruitment:
 
     def _ranked(
         self, spec: JobSpec, taken: Collection[NodeId], ends_at: Instant, now: Instant
-    ) -> list[NodeId]:
-        """Return the nodes of `choose_replicas` that can guard a service, preferred ones first."""
-        able = [
+    ) -> Iterator[NodeId]:
+        """Return the nodes of `choose_replicas` that can guard a service, preferred ones first.
+
+        The ranking stays lazy unless the service is confined, since any node may then be preferred.
+        """
+        able = (
             node
             for node in choose_replicas(self._router, self._loads, self._me, taken, ends_at, now)
             if self._can_guard(spec, node) and not self._router.outages.is_retiring(node, now)
-        ]
-        preferred = self._preferred(spec, able)
-        return sorted(able, key=lambda node: node not in preferred)
+        )
+        if not _is_confined(spec):
+            return able
+        nodes = list(able)
+        preferred = self._preferred(spec, nodes)
+        return iter(sorted(nodes, key=lambda node: node not in preferred))
 
     def _preferred(self, spec: JobSpec, nodes: list[NodeId]) -> set[NodeId]:
-        """Return those of some nodes to which a service is confined, if it is confined at all."""
-        if not _is_confined(spec):
-            return set()
+        """Return those of some nodes that meet the constraints of a confined service."""
         return set(nodes).difference(self._constraints.permanent_reasons(spec, nodes))
 
 
