@@ -46,6 +46,7 @@ class HopReport(NamedTuple):
     queued_ns: Duration
     """The part of `took_ns` for which the packet waited for room in the link's send window."""
     size_bytes: int
+    """The size of the payload on the link, including the tag that encryption adds."""
     reply: bytes | None
     """The value that the neighbour's `reply` returned for this packet, if any."""
 

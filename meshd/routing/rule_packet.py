@@ -46,7 +46,7 @@ def view_of_packet(
     """Describe a packet in this node's custody for a routing rule."""
     return PacketView(
         source=site_of(packet.source),
-        size_bytes=plain_bytes(packet),
+        size_bytes=_plain_bytes(packet),
         priority=packet.priority.name.lower(),
         age_ns=max(0, now - packet.hops[0].arrived_at),  # Unlike `sent_at`, this is on our clock.
         hops=len(packet.hops) - 1,
@@ -58,9 +58,9 @@ def is_test_packet(packet: Packet) -> bool:
     """Return whether a packet only measures the network, so that nothing else depends on it."""
     if packet.durable or packet.priority is not Priority.INTERACTIVE:
         return False
-    return packet.port == DATAGRAM_PORT or (packet.port in ECHO_PORTS and plain_bytes(packet) > 0)
+    return packet.port == DATAGRAM_PORT or (packet.port in ECHO_PORTS and _plain_bytes(packet) > 0)
 
 
-def plain_bytes(packet: Packet) -> int:
+def _plain_bytes(packet: Packet) -> int:
     """Return the size of a packet's payload before encryption."""
     return max(0, len(packet.payload) - TAG_BYTES) if is_encrypted(packet) else len(packet.payload)

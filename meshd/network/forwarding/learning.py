@@ -16,7 +16,7 @@ from meshd.routing.node_index import pairs_of
 from meshd.routing.own_rule import OwnRule, RoutingView, rule_of
 from meshd.routing.router import NextHop, Router, Routing
 from meshd.routing.rule_instance import HopReport
-from meshd.routing.rule_packet import is_test_packet, plain_bytes, view_of_packet
+from meshd.routing.rule_packet import is_test_packet, view_of_packet
 from protocols.errors import InputError
 from protocols.forward import Accepted, Packet, RoutedPacket, RuleValue, path_of, with_path
 from protocols.types import Instant, NodeId
@@ -135,7 +135,7 @@ class LearningRouter:
         queued_ns = custody.sent_at - (custody.queued_at or custody.sent_at)
         flight_ns = now - custody.sent_at - plan.light_time_ns(self._here, neighbour, now)
         took_ns = queued_ns + max(0, flight_ns)
-        size_bytes = plain_bytes(custody.packet)
+        size_bytes = len(custody.packet.payload)
         hop = HopReport(neighbour, destination, took_ns, queued_ns, size_bytes, reply)
         return self._call("on_hop", now, hop)[1]
 
