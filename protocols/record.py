@@ -51,6 +51,9 @@ DOMAIN = b"meshd/record/1\n"
 It is prepended to the signed bytes, so that no other signed message can pass for a statement.
 """
 
+TEMPERATURE_MAX_K = 10_000
+"""Highest temperature that a node announces in its `Condition`, in kelvins."""
+
 Signer: TypeAlias = Callable[[bytes], bytes]
 """A function that returns the signature of a message under the signer's own private key."""
 
@@ -96,10 +99,21 @@ PowerForecast: TypeAlias = Annotated[
 """The steps in which the power of a node without work will change, in order of time."""
 
 
+class Condition(msgspec.Struct, frozen=True, array_like=True):
+    """A node's measured battery charge, temperature and unfinished work, for placement rules."""
+
+    charge: Annotated[float, Meta(ge=0, le=1)] | None
+    """The battery's state of charge, from 0 to 1, or None on mains power."""
+    temperature_k: Annotated[float, Meta(ge=0, le=TEMPERATURE_MAX_K)] | None
+    """The temperature in kelvins, or None on mains power."""
+    backlog_ns: Nanoseconds
+    """Sum of the expected remaining run times of the node's running and queued shards."""
+
+
 class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """A gossip statement of a node's current load, which coordinators use to place shards."""
 
-    optional_items = 4
+    optional_items = 5
 
     slots: Slots
     """Number of shards that the node can run at the same time."""
@@ -123,6 +137,8 @@ class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     """The lowest priority of a running shard that has a checkpoint, or None if none has."""
     hold_ns: Nanoseconds | None = None
     """Time by which the node postpones repeating this beacon, and readers extend its validity."""
+    condition: Condition | None = None
+    """The node's condition at the time of issue, or None if the node does not announce it."""
 
 
 class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):

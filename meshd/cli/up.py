@@ -114,6 +114,8 @@ SETTINGS: dict[str, Any] = {
     "the built-in rule that picks the earliest arrival.",
     "placement": "Python function that places the shards of this daemon's jobs, as "
     "FILE.py:FUNCTION. Default: the built-in rule that picks the earliest result.",
+    "announce_condition": "Announce this node's battery charge, temperature and queued work at "
+    "least once a minute, for the placement rules of other nodes. Default: not announced.",
     "terminals": Terminals,
     "ground": Ground,
     "antennas": Antennas,

@@ -135,6 +135,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A custom rule for placing the shards of jobs that this node coordinates, as
     FILE.py:FUNCTION. By default, each shard runs where its result arrives first.
     """
+    announce_condition: bool = False
+    """Whether to announce this node's battery charge, temperature and queued work at least once a
+    minute, for the placement rules of other nodes.
+    """
     terminals: Annotated[int, Meta(ge=1, le=8)] | None = None
     """Number of laser terminals on each satellite. Defaults to 4, unless the constellation defines
     another number.

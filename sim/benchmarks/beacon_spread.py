@@ -47,6 +47,12 @@ class BeaconSpread:
         self._light_ns = sum(light_ns for _, light_ns in run.mesh.light.values()) // run.mesh.links
         self._gap_ns = run.period_ns if run.world.has_stale_gossip else BEACON_GAP_NS
 
+    def announce_conditions(self) -> None:
+        """Make all nodes announce their condition, as they do in a scenario with a user's rule."""
+        for node, publisher in enumerate(self._publishers):
+            publisher.announce(self._bidders[node].condition)
+            self._run.call_at(0, self.update, node)
+
     def heard(self, node: int, author: int) -> IssuedBeacon | None:
         """Return the newest beacon of `author` that has reached `node`, or None."""
         return self._rings[author].get(self._hops[node][author])

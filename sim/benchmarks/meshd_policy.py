@@ -155,6 +155,10 @@ class MeshdPolicy(PlacementPolicy):
         self._first_job_at: Instant | None = None
         if rule is None:
             run.call_at(0, self._search_for_work)
+        else:
+            self._beacons.announce_conditions()
+            for home, broker in self._submitters.items():
+                broker.loads.measure_own = self._bidders[home].condition
 
     def _new_routers(self) -> Sequence[Router]:
         mesh = self._run.mesh
@@ -281,6 +285,10 @@ class MeshdPolicy(PlacementPolicy):
         unplaced: dict[BenchmarkJob, list[BenchmarkShard]] = {}
         for placement in self._submitters[home].take_placements(now):
             job = self._jobs[placement.job]
+            if placement.refusal is not None:
+                assert self._rule is not None
+                advice = "the benchmark scores only rules that place every shard; use a scenario"
+                raise self._rule.error(f"refused a shard with {placement.refusal.code}: {advice}")
             if placement.node is None:
                 unplaced.setdefault(job, []).append(job.shards[placement.shard])
             else:

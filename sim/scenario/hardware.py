@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec import UNSET, UnsetType
 
+from meshd.base.intake.functions import is_function_name
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.sky import Kind
@@ -56,6 +57,8 @@ class Computer(NamedTuple):
     """The memory budget for data in flight that the scenario sets, or None to derive it."""
     throughput_bps: float | None = None
     """The data rate for which a derived budget is sized at most, or None for any."""
+    announces_condition: bool = False
+    """Whether the node announces its charge, temperature and backlog, for placement rules."""
 
     def budget_mb(self, links: Iterable[PlannedLink]) -> int:
         """Return the memory budget for data in flight of a node with these planned links."""
@@ -75,12 +78,14 @@ class Computer(NamedTuple):
             is_memory_configured=is_sized,
             speed=min(max(self.speed, DECLARED_SPEED_MIN), DECLARED_SPEED_MAX),
             allows_takeover=True,
+            announces_condition=self.announces_condition,
         )
 
 
 def default_computer(node: NodeRules, kind: Kind) -> Computer:
     """Return the computer of a satellite or a station that no `[[hardware]]` table names."""
     slots = node.slots if kind == "satellite" else node.ground_slots
+    announces = node.announce_condition
     return Computer(
         slots,
         node.memory_mb or 0,
@@ -88,6 +93,7 @@ def default_computer(node: NodeRules, kind: Kind) -> Computer:
         Storage().with_keys_of(node),
         transfer_memory_mb=node.transfer_memory_mb or None,
         throughput_bps=node.throughput_bps or None,
+        announces_condition=is_function_name(node.placement) if announces is UNSET else announces,
     )
 
 
@@ -110,5 +116,6 @@ def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
                 before.labels if table.labels is UNSET else table.labels,
                 table.transfer_memory_mb or before.transfer_memory_mb,
                 table.throughput_bps or before.throughput_bps,
+                before.announces_condition,
             )
     return computers

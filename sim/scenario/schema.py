@@ -175,6 +175,11 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     placement: str | UnsetType = UNSET
     """A user's placement rule like `mine.py:place`, or `meshd` for the built-in one."""
+    announce_condition: bool | UnsetType = UNSET
+    """Whether nodes announce their charge, temperature and queued work at least once a minute.
+
+    Only placement rules read them, so the default is true if `placement` names a user's rule.
+    """
     memory_mb: MemorySize | UnsetType = UNSET
     """The memory that shards may reserve on each node, in mebibytes. Default: unlimited."""
     blobs_max_mb: Mebibytes | UnsetType = UNSET

@@ -89,6 +89,7 @@ RULES = (
         "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
         " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
         " node.placement node.memory_mb hardware node.start_charge node.start_temperature_k"
+        " node.announce_condition"
         f" node.transfer_memory_mb node.throughput_bps {_storage_keys('node')}",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",

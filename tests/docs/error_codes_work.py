@@ -203,6 +203,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A shard's description does not fit in one packet.",
             "Give it fewer inputs or a shorter command.",
         ),
+        "rule-": (
+            "A placement rule has refused a shard. The rest of the code is the rule's own.",
+            "See the shard's message, and [the answers of rules](placement-rules.md#answers).",
+        ),
         "no-agreement": (
             "Redundant runs of a verified shard produced different outputs.",
             "Set `tolerance`, or make the program deterministic.",

@@ -44,6 +44,9 @@ _STATES: dict[UserFunction, ModuleState] = {}
 _CHANGED: dict[UserFunction, str] = {}
 """The variables that each rule was seen to change in its module, of which the user was warned."""
 
+_WARNED: set[tuple[UserFunction, str]] = set()
+"""The subjects of the warnings that have been printed about each function."""
+
 CallableKind = Literal["function", "class", "helper class"]
 """The kind of callable that a name stands for. A helper class cannot be constructed as a rule."""
 
@@ -183,6 +186,12 @@ class UserFunction:
         rule = "it must depend only on its arguments, not on randomness, time or earlier calls"
         cause = f", but it keeps state in {_CHANGED[self]}" if self in _CHANGED else ""
         return self.error(f"{what} when asked again: {rule}{cause}. {_USE_A_CLASS}")
+
+    def warn_once(self, subject: str, message: str) -> None:
+        """Print a warning that starts with this function's name, once for each `subject`."""
+        if (self, subject) not in _WARNED:
+            _WARNED.add((self, subject))
+            sys.stderr.write(for_terminal(f"warning: {self} {message}") + "\n")
 
     def _warn_of_state(self) -> None:
         """Print a warning the first time that the rule is seen to have changed its module."""

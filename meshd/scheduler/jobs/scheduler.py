@@ -287,7 +287,7 @@ class Scheduler:
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
     def _new_runner(self, context: NodeContext, policy: WorkPolicy) -> ShardRunner:
-        return ShardRunner(
+        runner = ShardRunner(
             context,
             policy=policy,
             trust=self._trust,
@@ -296,6 +296,10 @@ class Scheduler:
             gaps=self.gaps,
             forecast_end=self.loads.forecast_end,
         )
+        self.loads.measure_own = runner.bidder.condition
+        if policy.announces_condition:
+            runner.beacon_publisher.announce(runner.bidder.condition)
+        return runner
 
     def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
         """Return the handlers by message type. Any other type is a report on a shard."""

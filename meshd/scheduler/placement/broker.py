@@ -50,6 +50,7 @@ from meshd.scheduler.placement.request import (
     expected_bytes,
     shards_at_once,
 )
+from meshd.scheduler.placement.rule_view import RuleRefusal
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
 from meshd.scheduler.placement.widening import CANDIDATES_PER_SHARD, free_slots, is_worth_widening
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -91,6 +92,8 @@ class ShardPlacement:
     """
     booking: Booking | None = None
     """The shard's predicted times on that node, or None for a shard of a pipeline."""
+    refusal: RuleRefusal | None = None
+    """The reason why a user's rule will never place the shard, or None if it has not said so."""
 
 
 class ResourceBroker:
@@ -188,7 +191,8 @@ class ResourceBroker:
             else:
                 table = self.in_contact_time(table, part, eligible, now, self._loads.gaps, lots)
             if self.rule is not None and not request.gangs:
-                choose = self.rule.chooser(part, lots, eligible, table, now)
+                conditions = [self._loads.condition_of(node, now) for node in table.nodes]
+                choose = self.rule.chooser(part, lots, eligible, table, conditions, now)
                 self._auctioneer.assign_by(choose, part, lots, table, now)
                 continue
             kind = request.work.kind
@@ -476,7 +480,10 @@ class ResourceBroker:
             follows = index > 0 and auction.lots[index - 1].gang == lot.gang is not None
             begins_at = auction.ends_at.get(index - 1, now) if follows else now
             booking = auction.bookings.get(index)
-            placements.append(ShardPlacement(request.job, shard, lot, node, begins_at, booking))
+            refusal = self.rule.take_refusal(request.job, shard) if self.rule else None
+            placements.append(
+                ShardPlacement(request.job, shard, lot, node, begins_at, booking, refusal)
+            )
         return placements
 
     def explain(self, job: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:

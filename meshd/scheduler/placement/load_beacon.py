@@ -4,18 +4,20 @@ A beacon is published when the load changes, and is repeated periodically for as
 differs from the idle load that other nodes assume by default. If only its power differs, a node
 publishes one beacon with a forecast instead, and is silent for as long as the forecast holds.
 A node whose slots are full gives its beacon a hold time, and is silent for the predicted wait.
+A node that announces its condition is never silent for longer than `CONDITION_PERIOD_NS`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
 from meshd.core import Effect, Publish
 from meshd.network.gossip.beacon_reach import CORRECTION_NS, is_routine
 from meshd.scheduler.power.forecast import report_of, step_at
-from protocols.record import Beacon, PowerForecast
+from protocols.record import Beacon, Condition, PowerForecast
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 BEACON_PERIOD_NS = 10 * SECOND
@@ -53,11 +55,17 @@ FORECAST_GRID_NS = 5 * MINUTE
 It is also the span of a forecast in a lattice, where a statement lives for at most ten minutes.
 """
 
+CONDITION_PERIOD_NS = MINUTE
+"""Interval at which a node that announces its condition publishes a beacon, even if it is idle."""
+
 QUEUE_CHANGE_MIN = 0.25
 """Fraction by which a queue must shrink before a node publishes that ahead of the next period.
 
 Every beacon is flooded for several hops, so a long queue must not cause one for each of its shards.
 """
+
+_Predict: TypeAlias = Callable[[Instant], PowerForecast | None]
+"""A function that returns a node's power forecast, or None if it need not send one."""
 
 
 class BeaconPublisher:
@@ -91,6 +99,14 @@ class BeaconPublisher:
         """Whether the last beacon cut a hold time short, and is sent twice in case it is lost."""
         self._steady_since: Instant = 0
         """The time from which all beacons have had a hold time and as many running shards."""
+        self._measure: Callable[[Instant], Condition] | None = None
+        self._announce_at: Instant | None = None
+        """Time at which the node's condition is due again, or None if it is not announced."""
+
+    def announce(self, measure: Callable[[Instant], Condition]) -> None:
+        """Add the node's condition to every beacon from now on. It is no part of the load."""
+        self._measure = measure
+        self._announce_at = 0
 
     @property
     def reports_power(self) -> bool:
@@ -108,6 +124,7 @@ class BeaconPublisher:
         beacon of a graceful shutdown, which offers no slots, they send no work. The next beacon is
         then published even if it reports only the idle load.
         """
+        beacon = without_condition(beacon)
         if not beacon.slots and self._last is not None and self._last.slots:
             self._last = beacon
             self._must_replace = True
@@ -128,7 +145,7 @@ class BeaconPublisher:
         current: Beacon,
         now: Instant,
         gap_ns: Duration = BEACON_GAP_NS,
-        predict: Callable[[Instant], PowerForecast | None] | None = None,
+        predict: _Predict | None = None,
     ) -> list[Effect]:
         """Return an effect that publishes `current` if a beacon is due. Call after every event.
 
@@ -140,6 +157,23 @@ class BeaconPublisher:
                 It is given only while the node has no work. The first beacon after work has no
                 forecast, because more work often follows at once.
         """
+        if self._announce_at is None:
+            return self._update(current, now, gap_ns, predict)
+        self._announce_at = min(self._announce_at, now + CONDITION_PERIOD_NS)  # Clocks go back.
+        if self._announce_at <= now:
+            effects = self._publish_due(current, now, gap_ns, predict)
+        else:
+            effects = self._update(current, now, gap_ns, predict)
+        if effects:  # All nodes announce at the same times, so that their beacons share frames.
+            self._announce_at = now - now % CONDITION_PERIOD_NS + CONDITION_PERIOD_NS
+        if self.publish_at is None or self.publish_at > self._announce_at:
+            self.publish_at = self._announce_at
+        return effects
+
+    def _update(
+        self, current: Beacon, now: Instant, gap_ns: Duration, predict: _Predict | None
+    ) -> list[Effect]:
+        """Publish a beacon if the load calls for one, and set the time of the next."""
         if self._last is not None and (forecast := self._last.forecast):
             has_ended = now >= forecast[-1].at
             if not has_ended and predict and predict(now) == forecast:
@@ -155,8 +189,12 @@ class BeaconPublisher:
             soonest = self._published_at + gap_ns
             due = soonest if due is None else min(due, soonest)
         self.publish_at = due
-        if due > now:
-            return []
+        return [] if due > now else self._publish_due(current, now, gap_ns, predict)
+
+    def _publish_due(
+        self, current: Beacon, now: Instant, gap_ns: Duration, predict: _Predict | None
+    ) -> list[Effect]:
+        """Publish a beacon with its hold time or its forecast, and set the time of the next."""
         self._set_hold(current, now)
         periods = -(-gap_ns // BEACON_PERIOD_NS)
         self.publish_at = now - now % BEACON_PERIOD_NS + periods * BEACON_PERIOD_NS + self._hold_ns
@@ -176,6 +214,8 @@ class BeaconPublisher:
         self._must_replace = False
         if self._hold_ns:
             current = replace(current, hold_ns=self._hold_ns)
+        if self._measure is not None:
+            current = replace(current, condition=self._measure(now))
         ttl_ns = max(BEACON_TTL_NS, left_ns, self._held_until - now + BEACON_TTL_NS)
         return Publish(current, ttl_ns, anew=anew)
 
@@ -222,6 +262,11 @@ class BeaconPublisher:
             or abs(last.wait_ns - current.wait_ns) >= QUEUE_CHANGE_MIN * last.wait_ns
             or replace(current, queued=last.queued, wait_ns=last.wait_ns) != last
         )
+
+
+def without_condition(beacon: Beacon) -> Beacon:
+    """Return the load in a beacon, which can be compared with other loads."""
+    return beacon if beacon.condition is None else replace(beacon, condition=None)
 
 
 def predicted(idle: Beacon, forecast: PowerForecast, at: Instant) -> Beacon:

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from meshd.core.roster import EMPTY_ROSTER, Roster
 from meshd.orbits.sunlight import LAST
 from meshd.routing.router import Router
-from meshd.scheduler.placement.load_beacon import LASTING_HOLD_MAX_NS, predicted
+from meshd.scheduler.placement.load_beacon import LASTING_HOLD_MAX_NS, predicted, without_condition
 from meshd.scheduler.placement.reported_load import NodeLoad, with_bid
 from protocols.job import Bid
-from protocols.record import Beacon
+from protocols.record import Beacon, Condition
 from protocols.types import SECOND, Instant, NodeId
 
 BEACON_AGE_MAX_NS = 25 * SECOND
@@ -50,6 +50,8 @@ class LoadReports:
         self.loads: dict[NodeId, NodeLoad] = {}
         self.bids: dict[NodeId, tuple[Instant, Bid]] = {}
         """The latest bid of each node, with the estimated time at which the node made it."""
+        self.conditions: dict[NodeId, tuple[Condition, Instant]] = {}
+        """The condition in each node's latest beacon that has one, with its time of issue."""
 
     def load_roster(self, roster: Roster) -> None:
         """Adopt the idle loads that the roster lists."""
@@ -71,12 +73,17 @@ class LoadReports:
         load = self.loads.get(author)
         sent = load.sent.items() if load else ()
         later = {shard: entry for shard, entry in sent if entry[0] > issued_at}
-        self.loads[author] = NodeLoad(beacon, issued_at, later)
+        self.loads[author] = NodeLoad(without_condition(beacon), issued_at, later)
+        if beacon.condition is not None:
+            self.conditions[author] = (beacon.condition, issued_at)
+        elif author in self.conditions:
+            del self.conditions[author]
 
     def forget(self, node: NodeId) -> None:
         """Discard all reports of a node, including the roster's."""
         self.bids.pop(node, None)
         self.loads.pop(node, None)
+        self.conditions.pop(node, None)
         self._idle_changes.pop(node, None)
         if node in self._roster.beacons:
             self._idle_changes[node] = None

@@ -7,7 +7,7 @@ any other node is not a candidate. `LoadReports` keeps the nodes' reports for it
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from functools import cache, partial
 from itertools import islice, takewhile
 
@@ -34,7 +34,7 @@ from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPA
 from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS, LoadReports
 from meshd.scheduler.placement.queue_room import OWED_ROOM, REFILL_MIN, ranked
 from meshd.scheduler.placement.queue_room import QUEUE_MAX as QUEUE_MAX
-from meshd.scheduler.placement.reported_load import NodeLoad
+from meshd.scheduler.placement.reported_load import KnownCondition, NodeLoad
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.shared_bookings import SharedBookings
@@ -42,7 +42,7 @@ from meshd.scheduler.placement.slots import STOP_NS
 from meshd.scheduler.placement.speeds import NodeSpeeds
 from protocols.bounds import SPEED_MIN
 from protocols.job import Bid
-from protocols.record import Beacon, BookedRun
+from protocols.record import Beacon, BookedRun, Condition
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 SUSPENDED_NS = 60 * SECOND
@@ -82,6 +82,8 @@ class LoadTable:
         """The (queue length, issue time) in the latest beacon of each other node with a queue."""
         self.queues_begun = 0
         """A counter that increases whenever a node is added to `queues`."""
+        self.measure_own: Callable[[Instant], Condition] | None = None
+        """Returns this node's own condition, once the part that runs its shards exists."""
 
         self._search = CandidateSearch(router, self.reputation, self.assess, self._holds_until)
 
@@ -250,6 +252,15 @@ class LoadTable:
         delays = self._router.delays_from(self._me, now)
         nearest = (node for node in delays.nearest()[: count + 1] if node in private)
         return [(node, private[node], delays.get(node)) for node in nearest]
+
+    def condition_of(self, node: NodeId, now: Instant) -> KnownCondition:
+        """Return this node's present condition, or the last that another node has announced."""
+        if node == self._me and self.measure_own is not None:
+            return KnownCondition(True, self.measure_own(now), 0)
+        if node not in self._reports.conditions:
+            return KnownCondition(node == self._me)
+        condition, issued_at = self._reports.conditions[node]
+        return KnownCondition(node == self._me, condition, max(0, now - issued_at))
 
     def idle_beacon(self, node: NodeId) -> Beacon | None:
         """Return the load assumed for a node while it sends no beacons, or None if unknown."""

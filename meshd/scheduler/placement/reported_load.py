@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.job import Bid
-from protocols.record import Beacon
+from protocols.record import Beacon, Condition
 from protocols.types import MILLISECOND, Duration, Instant
 
 
@@ -41,6 +42,17 @@ class NodeLoad:
         elif beacon.queued:
             beacon = replace(beacon, queued=beacon.queued - 1)
         self.beacon = beacon if beacon.queued else replace(beacon, wait_ns=0, priorities=None)
+
+
+class KnownCondition(NamedTuple):
+    """What a coordinator knows about the condition of one node."""
+
+    is_own: bool = False
+    """Whether the node is the coordinator itself."""
+    condition: Condition | None = None
+    """The node's condition, or None if no announcement of it has arrived."""
+    age_ns: Duration | None = None
+    """Time since the node measured its condition, or None if that is unknown."""
 
 
 def with_bid(beacon: Beacon, bid: Bid) -> Beacon:

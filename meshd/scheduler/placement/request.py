@@ -80,6 +80,8 @@ class PlacementRequest:
     """The user whose job it is, or None for the owner of the coordinator's node."""
     dependencies: dict[int, Dependencies] = field(default_factory=dict)
     """The dependencies of each shard. A shard without an entry is `INDEPENDENT`."""
+    originals: dict[int, int] = field(default_factory=dict)
+    """Maps each verification copy to the shard that it repeats. Only a user's rule sees it."""
 
     @property
     def heaviest(self) -> ShardSpec:

@@ -316,6 +316,10 @@ class SolarSupply:
         self._replica_w = slots * self._slot_w
         self._loads_changed(now)
 
+    def gauges(self, now: Instant) -> tuple[float, float]:
+        state = self.view(now)
+        return state.charge_j / self.craft.battery_j, state.temperature_k
+
     def earliest(
         self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
     ) -> Instant | None:

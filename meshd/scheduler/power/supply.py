@@ -40,6 +40,13 @@ class PowerSupply(Protocol):
         """Record that model replicas draw the power of `slots` slots from now on."""
         ...
 
+    def gauges(self, now: Instant) -> tuple[float, float] | None:
+        """Return the state of charge, from 0 to 1, and the temperature in kelvins.
+
+        The result is None on mains power. No state changes.
+        """
+        ...
+
     def earliest(
         self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
     ) -> Instant | None:
@@ -105,6 +112,9 @@ class Mains:
 
     def set_replica_load(self, slots: float, now: Instant) -> None:
         """Do nothing, because mains power is not metered."""
+
+    def gauges(self, now: Instant) -> tuple[float, float] | None:
+        return None
 
     def earliest(
         self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()

@@ -193,6 +193,7 @@ class LocalDaemonGroup:
             craft="none" if craft is None else craft.name,
             allow_command=self._environment.options.allow_commands,
             allow_takeover=True,
+            announce_condition=computer.announces_condition,
             **daemon_settings(_hardware_of(name, computer, setting)),
         )
         if isinstance(self._environment, RealEnvironment):

@@ -15,7 +15,6 @@ from random import Random
 
 from msgspec.structs import replace
 
-from meshd.base.intake.functions import CODE as BAD_FUNCTION
 from meshd.base.intake.functions import UserFunction
 from meshd.core import (
     BlobFailed,
@@ -162,7 +161,7 @@ class JobCoordinator:
         self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
         self.queue = waits.queue
         self._dispatcher = ShardDispatcher(
-            self.store, self._grants, self.broker, voters, batcher, waits
+            self.store, self._grants, self.leases.setbacks, self.broker, voters, batcher, waits
         )
         self._backups = Backups(self.store, self._grants, loads, self.broker, constraints)
         self._starts = FollowerStarts(self.store, replicator, rng)
@@ -729,7 +728,7 @@ class JobCoordinator:
         effects += self._dispatcher.place(job, now)
         if job.unplaceable_count and job.waiting and (has_reused or not can_split(job.row.spec)):
             effects += self.scout.search(job.row.spec.placement, now, now, now + job.next_run_ns)
-        has_failed = job.failure_code == BAD_FUNCTION
+        has_failed = self.broker.rule is not None and (job.failure_code or job.is_exhausted)
         return persist_first([*effects, *(self._settle(job, now) if has_failed else [])])
 
     def _end_children(self, job: ActiveJob, now: Instant) -> list[Effect]:

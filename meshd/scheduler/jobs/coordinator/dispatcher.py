@@ -14,6 +14,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.requests import request_for
+from meshd.scheduler.jobs.coordinator.setbacks import Setbacks
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
@@ -54,6 +55,7 @@ class ShardDispatcher:
         self,
         store: JobStore,
         grants: LeaseGrants,
+        setbacks: Setbacks,
         broker: ResourceBroker,
         voters: LastVoters,
         batcher: ShardBatcher | None,
@@ -64,6 +66,7 @@ class ShardDispatcher:
         self._voters = voters
         self._store = store
         self._grants = grants
+        self._setbacks = setbacks
         self._broker = broker
 
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
@@ -200,10 +203,16 @@ class ShardDispatcher:
         by_job: dict[JobId, list[ShardPlacement]] = {}
         for placement in self._broker.take_placements(now):
             by_job.setdefault(placement.job, []).append(placement)
-        for name, placements in by_job.items():
+        for name, decided in by_job.items():
             job = self._store.running.get(name)
             if job is None:
                 continue
+            placements = decided
+            if self._broker.rule is not None:
+                effects += self._fail_refused(job, decided, now)
+                placements = [each for each in decided if each.refusal is None]
+                if job.failure_code:
+                    continue
             offered: list[Effect] = []
             for index, placement in enumerate(placements):
                 if placement.node is None:
@@ -221,6 +230,21 @@ class ShardDispatcher:
                 effects += self._waits.on_unplaced(job, unplaced, now)
             else:
                 self._waits.on_placed(job, [placement.shard for placement in placements], now)
+        return effects
+
+    def _fail_refused(
+        self, job: ActiveJob, placements: list[ShardPlacement], now: Instant
+    ) -> list[Effect]:
+        """Fail the shards that the user's placement rule has refused for good."""
+        effects: list[Effect] = []
+        for placement in placements:
+            if placement.refusal is None:
+                continue
+            number = placement.shard
+            job.on_decided(number)
+            if not job.failure_code and job.shard_of(number) not in job.abandoned:
+                code, message = placement.refusal
+                effects += self._setbacks.fail_waiting(job, number, code, message, now)
         return effects
 
     def _offer(self, job: ActiveJob, placement: ShardPlacement, now: Instant) -> list[Effect]:

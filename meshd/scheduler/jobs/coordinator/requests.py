@@ -37,6 +37,7 @@ def request_for(
         waiting=len(job.waiting) + behind,
         full_nodes=frozenset(n for i in shards for n in job.watches[i].setbacks.full_nodes),
         deadline=job.deadline,
+        originals={i: job.shard_of(i) for i in shards} if job.row.copies else {},
         is_in_contact=is_in_contact,
         is_owed=is_owed,
         user=job.row.user,

@@ -222,13 +222,18 @@ class Setbacks:
             if self._held_inputs.hold_back(job, number, now):
                 break
             message = self._held_inputs.describe_loss(job, number)
-            if job.row.spec.keep_going:
-                effects += self.give_up(job, job.shard_of(number), HOLDER_GONE, message, now)
-            else:
-                job.put(number, job.shards[number].failed(HOLDER_GONE, message))
-                job.fail(HOLDER_GONE)
-                effects.append(self._store.keep_shard(job, number))
+            effects += self.fail_waiting(job, number, HOLDER_GONE, message, now)
         return effects
+
+    def fail_waiting(
+        self, job: ActiveJob, number: int, code: str, message: str, now: Instant
+    ) -> list[Effect]:
+        """Give up a waiting row that will never run, or else fail its job."""
+        if job.row.spec.keep_going:
+            return self.give_up(job, job.shard_of(number), code, message, now)
+        job.put(number, job.shards[number].failed(code, message))
+        job.fail(code)
+        return [self._store.keep_shard(job, number)]
 
     def give_up(
         self,

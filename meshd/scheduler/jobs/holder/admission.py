@@ -47,6 +47,8 @@ class WorkPolicy:
     """The declared speed of one slot. At 2, a shard takes half of its estimated time."""
     allows_takeover: bool = False
     """Whether any node may take over the resident programs here, if this node has no operator."""
+    announces_condition: bool = False
+    """Whether the node's beacons carry its charge, temperature and backlog, for placement rules."""
 
     @property
     def idle(self) -> Beacon:

@@ -22,7 +22,7 @@ from meshd.scheduler.power.supply import PowerSupply
 from protocols.bounds import SPEED_MIN
 from protocols.job import Bid, Probe, Steal
 from protocols.jobspec import DEFAULT_PRIORITY
-from protocols.record import Beacon, Power, PowerForecast
+from protocols.record import TEMPERATURE_MAX_K, Beacon, Condition, Power, PowerForecast
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 STALE_LOAD = (-1, 0.0)
@@ -145,6 +145,22 @@ class Bidder(Generic[Key]):
             self._schedule.speed = speed
             self._changed_at = now
         return speed, power
+
+    def condition(self, now: Instant) -> Condition:
+        """Return the node's present charge, temperature and backlog, without changing any state."""
+        running, waiting = self._schedule.view()
+        speed = self._schedule.speed
+        left_ns = sum(task.work_ns / speed for task in waiting.values())
+        for task in running.values():
+            left_ns += max(0, task.work_ns / speed - (now - task.begun_at))
+        backlog_ns = min(round(left_ns), REPORTED_WAIT_MAX_NS)
+        gauges = self._supply.gauges(now)
+        if gauges is None:
+            return Condition(None, None, backlog_ns)
+        charge, temperature_k = gauges
+        return Condition(
+            min(max(charge, 0.0), 1.0), min(temperature_k, TEMPERATURE_MAX_K), backlog_ns
+        )
 
     def invalidate_load(self) -> None:
         """Have the load computed again, after a change that the schedule does not count."""
