@@ -148,8 +148,7 @@ class OwnPlacement:
     ) -> Choose:
         """Return the function with which an auction places `lots` on the rows of `table`.
 
-        Args:
-            conditions: What is known about the condition of the node in each row.
+        `conditions` has one item for each row.
         """
         known: Mapping[NodeId, Candidate] = {each.node: each for each in candidates}
         described = [known[node] for node in table.nodes]

@@ -45,7 +45,7 @@ class NodeLoad:
 
 
 class KnownCondition(NamedTuple):
-    """What a coordinator knows about the condition of one node."""
+    """The condition of one node as a coordinator knows it, with its age."""
 
     is_own: bool = False
     """Whether the node is the coordinator itself."""
