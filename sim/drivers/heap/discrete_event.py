@@ -301,6 +301,8 @@ class NodeMesh:
                 "events": world.events,
                 "trace_items": world.trace.count,
                 "packets_repeated": recorder.repeated,
+                "packets_looped": len(recorder.looped),
+                **world.links.tally.counters(),
                 **self._power_counters(),
                 **({"shards_rerun": runs.total() - len(runs)} if runs or recorder.jobs else {}),
                 **self._services.counters(),
