@@ -54,6 +54,12 @@ KEPT_RUNS = 4
 KEPT_MAX_NS = MINUTE
 """Maximum time for which a slot stays reserved for a pipeline stage whose inputs are late."""
 
+YIELD_NS = MINUTE
+"""Time after a reservation first blocks a task in which further reservations may get ahead of it.
+
+Pipeline stages that are accepted later cannot block the task, which prevents its starvation.
+"""
+
 
 @dataclass(slots=True)
 class SlotTask:
@@ -86,6 +92,8 @@ class SlotTask:
     """The start that was predicted when the task first had to reserve room, or None."""
     is_backfill: bool = False
     """Whether the task started ahead of one that was waiting for more room."""
+    yields_until: Instant | None = None
+    """Time from which newly accepted pipeline stages cannot block it, or None if none has yet."""
 
 
 class StoppingTask(NamedTuple):
@@ -329,8 +337,7 @@ class SlotSchedule(Generic[Key]):
     def _blocks_pipeline(self, task: SlotTask, now: Instant) -> bool:
         """Return whether starting `task` now would leave no room for an upcoming pipeline stage.
 
-        Once the task has waited for `KEPT_MAX_NS`, only stages that were queued before it can block
-        it. Pipelines that have started never wait for each other, because that could deadlock.
+        Pipelines that have started never wait for each other, because that could deadlock.
         """
         if task.begins_at is not None and not task.is_first:
             return False
@@ -338,11 +345,9 @@ class SlotSchedule(Generic[Key]):
         if not stages:
             return False
         ends_at = now + self._run_ns(task)
-        is_passed = not task.is_first and now < task.taken_at + KEPT_MAX_NS
-        before = takewhile(lambda other: is_passed or other is not task, self._waiting.values())
         kept = [
             other
-            for other in before
+            for other in self._may_block(task)
             if other.begins_at is not None and not other.ready and other.priority >= task.priority
             if other.begins_at < ends_at and now < self._lapses_at(other)
         ]
@@ -353,9 +358,24 @@ class SlotSchedule(Generic[Key]):
         used = (total_size(size for start, end, size in busy if start <= at < end) for at in begins)
         if all(size.plus(task.size).fits_in(self._capacity) for size in used):
             return False
+        if task.yields_until is None:
+            task.yields_until = now + YIELD_NS
         lapse = min(self._lapses_at(other) for other in kept)
         self.look_at = lapse if self.look_at is None else min(self.look_at, lapse)
         return True
+
+    def _may_block(self, task: SlotTask) -> Iterable[SlotTask]:
+        """Return the waiting tasks whose reservations `task` must respect, if they have any.
+
+        The first stage of a pipeline respects those that were queued before it. Any other task
+        respects those accepted before its `yields_until`. A reservation therefore never loses its
+        force because a task has waited, and yet only finitely many can block one task.
+        """
+        waiting = self._waiting.values()
+        if task.is_first:
+            return takewhile(lambda other: other is not task, waiting)
+        until = task.yields_until
+        return (other for other in waiting if until is None or other.taken_at < until)
 
     def _lapses_at(self, part: SlotTask) -> Instant:
         """Return the time at which the slot reservation of a pipeline stage expires."""
