@@ -133,8 +133,8 @@ class OwnPlacement:
         self.function.warn_once(
             "guessed charge",
             f"read node.charge of {name}, which is a guess because no announcement of that node's "
-            "condition has arrived. Set announce_condition on all nodes, or read "
-            "node.state_of_charge, which is None if it is unknown",
+            "condition has arrived: it lacks the setting announce_condition, has just started, or "
+            "is too many hops away. node.state_of_charge is None for such a node",
         )
 
     def chooser(
