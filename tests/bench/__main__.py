@@ -23,6 +23,7 @@ from tests.bench import (
     emulator,
     episodes,
     executor,
+    fleet_sizes,
     full,
     idle_groups,
     job_times,
@@ -91,6 +92,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "large": lambda console: whole.show(console, whole.TEN_THOUSAND),
     "quiet": quiet.show,
     "busy-gossip": busy_gossip.show,
+    "fleet-sizes": fleet_sizes.show,
     "beacon-loss": beacon_loss.show,
     "episodes": episodes.show,
     "programs": programs.show,
@@ -147,7 +149,7 @@ SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
-    *("transfer-cost", "command-memory", "resident-day"),
+    *("transfer-cost", "command-memory", "resident-day", "fleet-sizes"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
