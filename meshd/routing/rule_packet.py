@@ -1,4 +1,4 @@
-"""What a user's routing rule knows about a packet, and which packets it may drop."""
+"""Describes a packet to a user's routing rule, and decides which packets a rule may drop."""
 
 from __future__ import annotations
 
