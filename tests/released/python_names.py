@@ -60,6 +60,7 @@ HANDED = {
     "run_result": "sim.outcomes.result:RunResult",
     "report": "sim.simulation:NotebookReport",
     "spawned": "sim:Spawned",
+    "routed_packet": "meshd.routing.rule_packet:PacketView",
     "route": "meshd.queries.answer:RouteAnswer",
     "route_leg": "meshd.queries.answer:RouteLeg",
     "sky": "meshd.orbits.contacts.policies.own:SkyView",

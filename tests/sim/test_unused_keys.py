@@ -19,7 +19,9 @@ from tests.sim.modes.drawn_traffic import run_in, scenario_with
 ALWAYS_USED = {
     "": "name question method expectation duration constellation catalog members contacts cables"
     " subset epoch link node packets letters jobs timeline liveness script sample_every expect mode"
-    " epoch_within parameters programs outlines truth bookings inline_files",
+    " epoch_within parameters programs outlines truth bookings inline_files"
+    " laser_failures",
+    "laser_failures": "share mttf mttr at",
     "truth": "clock_error shift jitter late_start early_end lost interrupted rate known",
     "programs": "on run at name background interactive",
     "traces": "site file direction",
