@@ -87,6 +87,7 @@ SECTIONS = {
             "sky": "the `sky` of a link policy",
             "routing_view": "the `view` of a routing rule",
             "hop": "the `hop` of a routing class",
+            "routed_packet": "the `view.packet` of a routing rule",
             "contact": "what `view.contact` returns",
             "placement_view": "the `view` of a placement rule",
             "node": "an item of `view.nodes`",

@@ -27,16 +27,14 @@ RECORDINGS = {str(path.relative_to(FOLDER)): release_of(path) for path in frozen
 """The release that has made each recording."""
 
 FIRST_CHANGED = {
-    name: (1, "Started") for name, release in RECORDINGS.items() if release < Version("0.5.0")
-} | {
-    "0.5.0/London.rec": (12, "TimerFired"),
-    **{f"{release}/London.rec": (43, "JobSubmitted") for release in ("0.6.0", "0.7.0", "0.8.0")},
-}
+    name: (2 if name.endswith("refusals.rec") else 6, "LinkUp")
+    for name, release in RECORDINGS.items()
+    if release < Version("0.10.0")
+} | {name: (1, "Started") for name, release in RECORDINGS.items() if release < Version("0.5.0")}
 """For each recording, the number and type of the first event to which a node now reacts otherwise.
 
-A node stores its steady clock as it starts, which no release before 0.5.0 did. It sets no timer for
-the retry of an answered heartbeat, as 0.5.0 did. It offers no shard to the nodes of a recording
-from before 0.9.0, whose presences show that they are too old.
+A node stores its steady clock as it starts, which no release before 0.5.0 did. Its handshake offers
+runs of pieces, which no release before 0.10.0 did.
 A recording that is not listed must replay to its end.
 """
 
