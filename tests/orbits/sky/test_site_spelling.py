@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.base.names import fold, site_order
+from meshd.base.names import fold, matching_nodes, site_order
 from meshd.orbits.sky.sources import sky_from_constellation
 from meshd.orbits.sky.stations import GroundStation
 
@@ -29,3 +29,7 @@ def test_accents_and_invisible_marks_are_ignored(name: str, plain: str) -> None:
 def test_marks_only_break_ties_in_the_order_of_sites() -> None:
     names = ["पुणे", "पारा", "पुरी", "पटना"]
     assert sorted(reversed(names), key=site_order) == names
+
+
+def test_an_exact_name_wins_over_one_that_differs_only_in_case():
+    assert matching_nodes(["Alpha", "alpha"], ["Alpha"]) == ("Alpha",)

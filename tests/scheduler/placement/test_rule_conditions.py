@@ -55,6 +55,24 @@ def test_a_verification_copy_has_the_number_of_its_shard():
     assert [shard.number for _, shard in calls] == [0, 0]
 
 
+def test_the_size_of_an_input_counts_although_another_node_holds_it():
+    sizes = []
+
+    def place(view, shard):
+        sizes.append(shard.input_bytes)
+        return view.nodes[0]
+
+    scenario = {"members": ["a", "b"], "cables": [{"between": ["a", "b"]}], "duration": "1m"}
+    with Simulation(scenario | {"node": {"placement": place}}) as mesh:
+        mesh.run_for(3)
+        mesh.client("b").publish("raw/picture", bytes(700_000))
+        mesh.run_for(3)
+        sizes.clear()
+        mesh.submit("a", "a", published="raw/*", model_bytes=1_000, estimate_s=1)
+        mesh.run_for(5)
+    assert set(sizes) == {701_000}
+
+
 def test_an_idle_node_announces_once_a_minute_only_if_it_is_told_to():
     quiet, announcing = BeaconPublisher(), BeaconPublisher()
     announcing.announce(lambda now: Condition(None, None, now))
