@@ -264,6 +264,19 @@ class PlanRouter(Router):
         path = self._path(
             source, destination, at, size_bytes, dead, through_drained=through_drained
         )
+        return self._as_prediction(source, at, path)
+
+    def gossip_route(self, node: NodeId, now: Instant, dead: DeadLinks = ()) -> Prediction | None:
+        if not self.is_ruled(self._me, node):
+            return super().gossip_route(node, now, dead)
+        ends = self.node_index.vertex[self._me], self.node_index.vertex[node]
+        overlay = self._without(dead, through_drained=True)
+        path = _fastest_path(self.corrected_plan, ends, now, overlay)
+        return self._as_prediction(self._me, now, path)
+
+    def _as_prediction(
+        self, source: NodeId, at: Instant, path: Sequence[ArrivalHop] | None
+    ) -> Prediction | None:
         if path is None:
             return None
         nodes = self.node_index.node
@@ -450,7 +463,9 @@ class PlanRouter(Router):
     ) -> bool:
         if self._is_cut_off(node):
             return False
-        path = self.predict(self._me, node, now, through_drained=through_drained)
+        path = (
+            self.gossip_route(node, now) if through_drained else self.predict(self._me, node, now)
+        )
         return path is not None and not tolerance.is_gap(path.wait_ns)
 
     def _is_cut_off(self, node: NodeId) -> bool:

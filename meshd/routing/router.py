@@ -438,7 +438,11 @@ class Router(ABC):
             has_lost_one |= was_member and contact.begin <= now
         peers = self.peers_of(node, now)  # These include the far ends of standing links.
         has_lost_one |= bool(peers) and all(map(directory.is_gone, peers))
-        return has_lost_one and self.predict(self._me, node, now, through_drained=True) is None
+        return has_lost_one and self.gossip_route(node, now) is None
+
+    def gossip_route(self, node: NodeId, now: Instant, dead: DeadLinks = ()) -> Prediction | None:
+        """Return the fastest path of gossip, which heeds neither drains nor a user's rule."""
+        return self.predict(self._me, node, now, dead=dead, through_drained=True)
 
     def is_behind_drain(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has no route now, but would have one if every drain ended."""
@@ -739,7 +743,7 @@ class Router(ABC):
         """Return whether a node has a route whose waits for contacts do not add up to a gap.
 
         Args:
-            through_drained: Lets the route cross drained nodes, as in `predict`.
+            through_drained: Asks about the `gossip_route`, which may cross drained nodes.
         """
 
     def standing_delay_ns(self, node: NodeId) -> Duration:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.network.membership.membership import Membership
 from meshd.routing.own_rule import OwnRule
 from meshd.routing.rule_packet import is_test_packet, view_of_packet
 from protocols.cipher import NONCE_BYTES
@@ -139,3 +140,23 @@ def test_neither_the_check_nor_the_plain_plan_shows_satellites_outside_the_subse
         mesh.run_for(1)
         assert mesh.packet(sent).arrived_at
     assert seen == {0, 1, 2}
+
+
+def find_no_route(view, here, destination):
+    return None
+
+
+def test_a_node_to_which_a_rule_finds_no_route_is_not_declared_dead(monkeypatch) -> None:
+    verdicts = []
+    decide = Membership._new_verdict
+
+    def recording(self, node, now):
+        verdicts.append(decide(self, node, now))
+        return verdicts[-1]
+
+    monkeypatch.setattr(Membership, "_new_verdict", recording)
+    with square(find_no_route) as mesh:
+        mesh.cut("a", "b")
+        mesh.run_for(15)
+        assert "suspect" in verdicts
+        assert "gone" not in verdicts

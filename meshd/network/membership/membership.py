@@ -584,7 +584,7 @@ class Membership:
         if not all(router.is_intermittent(accuser, now) for accuser in accusers):
             return False
         links = tuple((accuser, node) for accuser in sorted(accusers))
-        return router.predict(self._me, node, now, dead=links, through_drained=True) is not None
+        return router.gossip_route(node, now, links) is not None
 
     def _has_second_opinion(self, node: NodeId, now: Instant) -> bool:
         """Return whether a later contact will show if a suspect or only one link has failed.
@@ -595,7 +595,7 @@ class Membership:
         router = self._router
         if self._links and router.geometry.is_ground(router.directory.site(node)):
             return False
-        return router.predict(self._me, node, now, through_drained=True) is not None
+        return router.gossip_route(node, now) is not None
 
 
 _CODES: dict[Verdict | None, str] = {
