@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from libp2p import new_host
+from multiaddr import Multiaddr
 
 from meshd.host.adapters.libp2p.host import ID_PUSH, BoundedTcp, build_host
 from tests.host.adapters.libp2p_hosts import identity
@@ -49,3 +50,12 @@ async def test_a_missing_part_of_a_host_is_reported(
 
     monkeypatch.setattr("meshd.host.adapters.libp2p.host.new_host", changed_host)
     expect_refusal(name)
+
+
+@pytest.mark.parametrize("zone", ["2", "lo", "en0", "eth0", "wlan0", "eth0.100", "enx00e04c680001"])
+async def test_the_library_reads_a_zone_of_any_length(zone: str) -> None:
+    build_host(identity(1), BoundedTcp(1), connections_max=1, negotiate_s=1)
+    text = f"/ip6zone/{zone}/ip6/fe80::1/tcp/4001"
+    address = Multiaddr(text)
+    assert [each.name for each in address.protocols()] == ["ip6zone", "ip6", "tcp"]
+    assert str(address) == text

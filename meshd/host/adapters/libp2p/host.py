@@ -34,6 +34,7 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 from libp2p.transport.exceptions import OpenConnectionError
 from libp2p.transport.tcp.tcp import TCP
 from multiaddr import Multiaddr
+from multiaddr.codecs import LENGTH_PREFIXED_VAR_SIZE, utf8
 
 from meshd.base.distribution import installed_version
 from meshd.host.adapters.address import host_and_port, multiaddr_of
@@ -193,6 +194,9 @@ def _require(name: str, *, is_present: bool) -> None:
 def _apply_patches(host: IHost) -> None:
     """Change what the library has no option for. Each change fails if its target has gone."""
     network: Any = host.get_network()
+    # The codec of an IPv6 zone declares a size of 0, so the length of an interface's name is read
+    # as the code of the next protocol. That passes only for 4, the code and the size of `ip4`.
+    patch(utf8.Codec, "SIZE", LENGTH_PREFIXED_VAR_SIZE)
     # `Neighbours` has its own retry policy.
     patch(network, "retry_config", RetryConfig(max_retries=0))
     # The resource manager miscounts connections and streams, and blocks where it should refuse.
