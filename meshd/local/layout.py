@@ -178,7 +178,8 @@ def read_layout(path: Path, warn: Callable[[str], None]) -> LocalLayout:
         clock = None
         if "members" not in document.data:
             sites, clock = _read_fleet(document, path.absolute().parent, warn)
-            document = _with_members(document, list(sites))
+            document = replace(document, data=document.data | {"members": list(sites)})
+            document = _part_for(document, _Tables, Hardware)
         tables = document.convert(_Tables)
         faults: list[KeyFault] = []
         _check_members(tables, faults)
@@ -196,7 +197,7 @@ def _read_fleet(
     """Return the settings of each site of a scenario with orbits, and its unstarted clock."""
     from meshd.orbits.sky.timescale import parse_time  # Only a fleet needs to load NumPy.
 
-    fleet = document.convert(FleetTables)
+    fleet = _part_for(document, FleetTables, FleetNodeKeys).convert(FleetTables)
     faults: list[KeyFault] = []
     with _collect(faults, "epoch"):
         start = parse_time(fleet.epoch)
@@ -217,11 +218,17 @@ def _read_fleet(
     return sites, LocalClock(start)
 
 
-def _with_members(document: ParsedDocument, names: list[str]) -> ParsedDocument:
-    """Return a fleet's document with its sites as members, and only hardware in `[node]`."""
-    node = document.data["node"]
-    hardware = {key: node[key] for key in node if key in Hardware.__struct_fields__}
-    return replace(document, data=document.data | {"members": names, "node": hardware})
+def _part_for(
+    document: ParsedDocument, tables: type[msgspec.Struct], node: type[msgspec.Struct]
+) -> ParsedDocument:
+    """Return a fleet's document with only the keys of the record `tables`, and of its `node`.
+
+    Two records share the file. The errors of one would otherwise call the other's keys unknown.
+    """
+    data = {key: value for key, value in document.data.items() if key in tables.__struct_fields__}
+    if isinstance(table := data["node"], dict):
+        data["node"] = {key: table[key] for key in table if key in node.__struct_fields__}
+    return replace(document, data=data)
 
 
 def _used_part(document: ParsedDocument, warn: Callable[[str], None]) -> ParsedDocument:

@@ -121,3 +121,22 @@ def test_link_follows_the_pass_although_the_satellite_restarts_before_it(tmp_pat
         assert parse_time(listed()["clock"]["time"]) > parse_time("2026-01-01T13:26:00Z")
     finally:
         meshd("local", "down", home=tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "key"),
+    [
+        ("slots = 2", 'slots = "2"', "node.slots"),
+        ("slots = 3", 'slots = "3"', "hardware[0].slots"),
+        ('craft = "cubesat"', "craft = 1", "node.craft"),
+        ("every = 2", 'every = "2"', "subset.every"),
+        ('{ slots = 2, craft = "cubesat" }', "2", "node"),
+    ],
+)
+def test_one_mistake_in_a_fleet_is_the_only_one_reported(
+    tmp_path: Path, right: str, wrong: str, key: str
+) -> None:
+    with pytest.raises(InputError) as refusal:
+        read(tmp_path, FLEET.replace(right, wrong))
+    (line,) = refusal.value.message.splitlines()
+    assert key in line.partition(", line ")[2]
