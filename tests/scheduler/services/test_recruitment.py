@@ -10,10 +10,10 @@ pytestmark = pytest.mark.long
 STATIONS = {"Svalbard": "78.2,15.4", "Fairbanks": "64.8,-147.7", "Punta": "-53.2,-70.9"}
 
 
-def fleet(stations: int = 3, isl: str = "none") -> Simulation:
-    """Return six satellites, which have no lasers by default, above stations joined by fibre."""
+def fleet(stations: int = 3, isl: str = "none", shell: str = "6/3/1") -> Simulation:
+    """Return satellites, by default six without lasers, above stations joined by fibre."""
     scenario = {
-        "constellation": "D:550:97.6:6/3/1",
+        "constellation": f"D:550:97.6:{shell}",
         "stations": [f"{name}={place}" for name, place in STATIONS.items()][:stations],
         "link": {"isl": isl, "min_elevation_deg": 10, "terrestrial_rate_bps": 1e9},
         "node": {"ground_slots": 1},
@@ -39,6 +39,13 @@ def test_stations_guard_a_service_if_satellites_have_no_lasers():
         started = start(mesh, "Svalbard")
         assert set(started["guardians"]) == set(STATIONS)
         assert not warns_of_majority(started)
+        assert int(mesh.client("Punta").ask_service("count", "add")["text"]) == 1
+
+
+@pytest.mark.parametrize("shell", ["1/1/0", "2/1/0"])
+def test_stations_guard_a_service_if_the_constellation_has_too_few_satellites(shell):
+    with fleet(isl="plus-grid", shell=shell) as mesh:
+        assert set(start(mesh, "Svalbard")["guardians"]) == set(STATIONS)
         assert int(mesh.client("Punta").ask_service("count", "add")["text"]) == 1
 
 

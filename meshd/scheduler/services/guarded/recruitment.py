@@ -37,11 +37,15 @@ class Recruitment:
     def belongs_in_orbit(self, spec: JobSpec, guardians: int, now: Instant) -> bool:
         """Return whether only satellites should guard a service that is started at this node.
 
-        They need lasers to reach each other. Stations to which the service is confined may guard it
-        even then, provided that enough nodes stay in contact with this one.
+        The constellation needs enough of them, with lasers to reach each other. Stations to which
+        the service is confined may guard it even then, provided that enough nodes stay in contact
+        with this one.
         """
         router = self._router
         if not (router.geometry.has_orbits and router.has_lasers):
+            return False
+        satellites = (kind for kind in router.geometry.kinds if kind == "satellite")
+        if len(list(islice(satellites, guardians))) < guardians:
             return False
         if not _is_confined(spec):
             return True
