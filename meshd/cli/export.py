@@ -23,7 +23,7 @@ from meshd.cli.output import (
     format_bytes,
     print_fields,
 )
-from meshd.host.adapters.output_file import write_file
+from meshd.host.adapters.output_file import file_path, write_file
 from meshd.host.adapters.terminal import print_bytes, print_json, print_warning, working
 from protocols.errors import InputError, MeshError
 from protocols.types import SECOND, Instant
@@ -219,7 +219,7 @@ def _write_file(lines: Iterable[str], output: str) -> dict[str, Any]:
             print_bytes(batch.encode())
         return {}
     try:
-        length = write_file(Path(output), (f"{line}\n".encode() for line in lines))
+        length = write_file(file_path(output), (f"{line}\n".encode() for line in lines))
     except MeshError as error:
         if error.code == "unwritable-file":
             raise InputError("bad-output", error.message) from None

@@ -229,7 +229,7 @@ def _write(client: Client, rows: list[dict[str, Any]], output: str) -> list[Path
     If `output` is a folder, each shard gets a file such as `shard-0000.npz` or `shard-0000.out`.
     """
     path = Path(output).expanduser()
-    if not output.endswith("/") and not path.is_dir():
+    if not output.endswith(("/", "/.")) and not path.is_dir():
         check_room(path, sum(row["bytes"] or 0 for row in rows))
         write_file(path, _joined(client, rows, path.suffix.lower()))
         return [path]

@@ -12,7 +12,7 @@ from meshd.client.connection import Client
 from meshd.client.text_arguments import checks_text
 from meshd.client.upload import Progress, prepare_blobs
 from meshd.host.adapters.atomic_file import unwritable_error
-from meshd.host.adapters.output_file import write_file
+from meshd.host.adapters.output_file import file_path, write_file
 from protocols.cid import check, cid_of
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.manifest import MANIFEST_BYTES_MAX, FilePart, parts_in
@@ -56,7 +56,7 @@ class DownloadCalls:
             MeshError: "blob-missing", "hash-mismatch", "store-full" or "unwritable-file".
         """
         check(cid, InputError)
-        return write_file(Path(out), BlobDownload(self._client, node).chunks(cid))
+        return write_file(file_path(out), BlobDownload(self._client, node).chunks(cid))
 
 
 def save_outputs(client: Client, rows: list[dict[str, Any]], folder: Path) -> list[Path]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 import typer
@@ -16,7 +17,7 @@ from meshd.cli.job_options import OPTION_OF_KEY
 from meshd.cli.service_run import SERVICE_OPTION_OF_KEY
 from meshd.examples import DIGITS
 from meshd.orbits.contacts.plan_file import NAME
-from protocols.errors import InputError
+from protocols.errors import InputError, MeshError
 from tests.cli.conftest import Homes, meshd
 from tests.docs.blocks import BLOCKS, ROOT
 from tests.docs.reference_cli import visible_commands
@@ -39,18 +40,48 @@ def test_a_guessed_command_names_one_that_exists(guess: str) -> None:
     assert guess not in COMMANDS
 
 
+def required_words(command: Any) -> list[str]:
+    return [
+        getattr(each.type, "choices", ["1"])[0]
+        if each.param_type_name == "argument"
+        else f"{each.opts[0]}=1"
+        for each in command.params
+        if each.required
+    ]
+
+
+@pytest.mark.parametrize("path", ["missing/", "missing/."])
+def test_only_an_output_that_may_be_a_folder_takes_the_name_of_one(path: str) -> None:
+    refused = set()
+    for name, command in COMMANDS.items():
+        for option in (each for each in command.params if each.opts[0] in OUTPUT_OPTIONS):
+            program, *_, last = name.split()
+            parent = typer.Context(PROGRAM)
+            if name == "meshd job result":
+                parent = typer.Context(PROGRAM.commands["job"], parent)
+            words = [*required_words(command), option.opts[0], path]
+            if option.help.startswith("Folder") or name in ("meshd job result", "meshd export"):
+                command.make_context(last, words, parent)
+                continue
+            with pytest.raises(MeshError, match="it names a folder"):
+                command.make_context(last, words, parent)
+            refused.add(program)
+    assert refused == {"meshd", "meshsim"}
+
+
+def test_an_export_to_a_missing_folder_creates_no_file(tmp_path: Path) -> None:
+    sky = ("--constellation", "D:550:53:1/1/0", "--stations", "London", "--for", "1m")
+    with pytest.raises(InputError, match="it names a folder"):
+        run_here("export", "ion", *sky, "-o", f"{tmp_path}/missing/")
+    assert not list(tmp_path.iterdir())
+
+
 def test_every_output_option_offers_stdout_or_refuses_a_dash() -> None:
     for name, command in COMMANDS.items():
         for option in command.params:
             if option.opts[0] not in OUTPUT_OPTIONS or "- for stdout" in option.help:
                 continue
-            needed = [each for each in command.params if each.required]
-            words = [
-                getattr(each.type, "choices", ["1"])[0]
-                if each.param_type_name == "argument"
-                else f"{each.opts[0]}=1"
-                for each in needed
-            ]
+            words = required_words(command)
             command.make_context(name, [*words, option.opts[0], "./-"])
             with pytest.raises(typer.BadParameter, match="cannot go to stdout"):
                 command.make_context(name, [*words, option.opts[0], "-"])

@@ -18,6 +18,7 @@ from typing import BinaryIO
 
 from meshd.host.adapters.atomic_file import draft_of, replacing_file, unwritable_error
 from meshd.host.adapters.scratch_folder import removed_on_signal
+from protocols.errors import MeshError
 
 _DESCRIPTOR = re.compile(r"/(?:dev|proc/self|proc/(?P<pid>\d+))/fd/(?P<number>\d{1,9})")
 """The name of an open file, such as the one that a shell passes for `>(command)`."""
@@ -27,6 +28,21 @@ _STDOUT = 1
 
 _LINKS_MAX = 40
 """Maximum number of symbolic links that a path may lead through, as on Linux."""
+
+
+def file_path(name: str | Path) -> Path:
+    """Return the path of a file to write, from the name that a user gave.
+
+    Raises:
+        MeshError: "unwritable-file" if the name ends as only a folder's can, such as `results/`.
+            `Path` would drop the slash, so a file of that name would be created or replaced.
+    """
+    text = os.fspath(name)
+    if text.endswith(("/", "/.")):
+        example = Path(text, "FILE")
+        message = f"cannot write {text}: it names a folder; name a file, such as {example}"
+        raise MeshError("unwritable-file", message)
+    return Path(text)
 
 
 def write_file(path: Path, chunks: Iterable[bytes]) -> int:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.host.adapters.output_file import write_file
+from meshd.host.adapters.output_file import file_path, write_file
 from protocols.errors import MeshError
 from tests.cli.output_targets import OLD, TARGETS, existing
 
@@ -99,3 +99,10 @@ def test_a_signal_ends_the_process_and_leaves_no_draft(name, number, tmp_path):
     command = [sys.executable, "-c", SIGNALLED, tmp_path / name, str(int(number))]
     assert subprocess.run(command, check=False).returncode == -number
     assert [each.read_bytes() for each in tmp_path.iterdir()] == [OLD]
+
+
+@pytest.mark.parametrize("name", ["missing/", "missing/.", "a/missing//"])
+def test_the_name_of_a_folder_is_not_taken_for_a_file(name: str) -> None:
+    with pytest.raises(MeshError, match="it names a folder"):
+        file_path(name)
+    assert file_path(name.rstrip("/.")) == Path(name)
