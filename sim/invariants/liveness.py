@@ -84,7 +84,7 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Cou
             has_majority = log.job not in without_majority
             survival.check(log, has_majority=has_majority, has_room=log.job not in without_room)
     stuck = {
-        Waiver.LOST_MAJORITY: without_majority,
+        Waiver.LOST_MAJORITY: without_majority | survival.jobs_with_lost_removal(),
         Waiver.FULL_DISK: without_room,
         Waiver.LOST_RESULTS: survival.jobs_awaiting_makers(),
     }

@@ -20,6 +20,7 @@ from meshd.scheduler.jobs.attempts import later_attempt_ids
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.outputs.losses import OUTPUTS_LOST, makers_of
+from meshd.scheduler.jobs.removal_log import REMOVER_ROW
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, founders_of, job_row_from
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER, RESULT_ROW, JobStatus, JobView, Phase
 from meshd.scheduler.placement.constraints import operator_of
@@ -75,6 +76,22 @@ class JobSurvival:
             for shard in runner.held.values()
             if self._gone.issuperset((shard.scheduler, *shard.offer.guardians))
         }
+
+    def jobs_with_lost_removal(self) -> set[JobId]:
+        """Return the jobs that a guardian still has, after a majority has lost their tombstones.
+
+        A tombstone is all that is left of a removed job's record. A guardian that has missed the
+        job's end can then learn of it from nobody, and keeps the job until its deadline.
+        """
+        lost = [(loss.node, loss.rows) for loss in self._simulator.disk_faults]
+        lost += ((h.id, h.rows) for h in self._simulator.hosts.values() if h.id in self._gone)
+        jobs = set()
+        for host in self._remaining:
+            for job in jobs_in(host.rows):
+                losers = {node for node, rows in lost if REMOVER_ROW.prefix + job in rows}
+                if losers and raft_state_in(host.rows, job).is_majority(losers - {host.id}):
+                    jobs.add(job)
+        return jobs
 
     def jobs_awaiting_makers(self) -> set[JobId]:
         """Return the running jobs that only wait for a maker that is gone with its outputs."""

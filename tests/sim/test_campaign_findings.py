@@ -70,6 +70,7 @@ FINDINGS = {
     "only-copy-of-an-update-is-damaged": "An origin keeps asking for a file that no node has.",
     "taken-over-node-loses-its-disk": "An old origin remembers a takeover that the node forgets.",
     "retry-removed-before-a-restore": "A restored job may use a removed retry's number again.",
+    "removal-lost-by-a-majority": "A guardian keeps a job whose tombstones are all lost.",
 }
 """The name of each stored scenario, and what it shows."""
 
