@@ -40,7 +40,7 @@ FURTHER_READING = {
     "link": "the [link policy](constellations.md#link-policy) and "
     "[access profiles](../research/access.md)",
     "node": "[spacecraft files](../research/spacecraft.md)",
-    "programs": "[Programs in scenarios](../simulation/programs.md)",
+    "programs": "[Programs in emulated scenarios](../simulation/programs.md)",
     "truth": "[Passes that differ from the plan](../simulation/truth.md)",
 }
 
