@@ -109,10 +109,7 @@ class NodesApi:
             trust=trust_status(node.trust, now),
             emulate_light=context.config.emulate_light,
             slots=context.config.slots,
-            memory_mb=node.config.work.memory_mb,
-            memory_configured=node.config.work.is_memory_configured,
-            transfer_memory_mb=node.config.transfer_memory_mb,
-            transfer_memory_configured=context.config.transfer_memory_mb is not None,
+            **self._memory_sizes(),
             kinds=list(node.config.work.kinds),
             sandbox=sandbox_status(context.sandbox),
             accepts_remote_jobs=context.config.accepts_remote_jobs,
@@ -138,6 +135,16 @@ class NodesApi:
             missing_packages=list(missing_packages()),
             restored=self._restored,
         )
+
+    def _memory_sizes(self) -> dict[str, Any]:
+        """Return the fields of the status on the memory for shards and for transfers."""
+        config = self._node.config
+        return {
+            "memory_mb": config.work.memory_mb,
+            "memory_configured": config.work.is_memory_configured,
+            "transfer_memory_mb": config.transfer_memory_mb,
+            "transfer_memory_configured": self._context.config.transfer_memory_mb is not None,
+        }
 
     def _work_counts(self) -> dict[str, Any]:
         return {
