@@ -35,9 +35,9 @@ def requested_blobs(monkeypatch: pytest.MonkeyPatch) -> list[Cid]:
     cids: list[Cid] = []
     send_request = PieceRequests._send
 
-    def record_request(self, fetch, *rest):  # type: ignore[no-untyped-def]
+    def record_request(self, fetch, *rest, **options):  # type: ignore[no-untyped-def]
         cids.append(fetch.cid)
-        return send_request(self, fetch, *rest)
+        return send_request(self, fetch, *rest, **options)
 
     monkeypatch.setattr(PieceRequests, "_send", record_request)
     return cids

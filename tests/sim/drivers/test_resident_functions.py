@@ -3,7 +3,9 @@
 import gc
 import math
 import os
+import socket
 import sys
+import tempfile
 from functools import partial
 from pathlib import Path
 from textwrap import dedent
@@ -250,9 +252,12 @@ def test_a_program_asks_a_service_until_an_update_takes_that_right_away():
 
 
 def test_a_wait_that_cannot_be_simulated_stops_the_run(mesh):
-    source = "async def watch(client): await asyncio.open_unix_connection('outside')"
-    with pytest.raises(UnsupportedWait, match=r"fire\.py:2"):
-        start(mesh, source)
+    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as outside:
+        outside.bind(f"{folder}/outside")
+        outside.listen()
+        source = f"async def watch(client): await asyncio.open_unix_connection('{folder}/outside')"
+        with pytest.raises(UnsupportedWait, match=r"fire\.py:2"):
+            start(mesh, source)
 
 
 def test_only_functions_with_installed_requirements_are_accepted(mesh):

@@ -242,5 +242,8 @@ def test_exit_handlers_run_for_five_seconds_at_a_stop_and_not_at_a_crash(mesh, d
     [("def", "trio", "is not async"), ("async def", "curio", "must be asyncio or trio")],
 )
 def test_a_library_that_cannot_apply_fails_the_start(mesh, define, library, error):
-    client = start(mesh, f"{define} watch(client): ...", env={"MESHD_LIBRARY": library})
+    """The client refuses a plain function if it has the code, so the variable is set alone."""
+    client = start(mesh, f"{define} watch(client): ...")
+    client.update_resident("fire", env={"MESHD_LIBRARY": library})
+    mesh.run_for(5)
     assert error in client.resident("fire")["nodes"][0]["error"]
