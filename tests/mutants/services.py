@@ -84,6 +84,6 @@ def update_without_its_files(original):
 @mutant("a kill from outside rejects a request", Blame, "on_turn_failed", among=LEDGERS)
 def kill_taken_for_a_verdict(original):
     def on_turn_failed(self, node, failure, requests):
-        return original(self, node, failure._replace(message=""), requests)
+        return original(self, node, failure._replace(message="", fault=None), requests)
 
     return on_turn_failed
