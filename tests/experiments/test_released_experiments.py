@@ -38,6 +38,7 @@ def test_each_release_has_all_its_scripts() -> None:
         "0.7.0": 21,
         "0.8.0": 21,
         "0.9.0": 21,
+        "0.10.0": 22,
     }
 
 

@@ -9,7 +9,6 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
 from itertools import combinations
 from pathlib import Path
 
@@ -29,6 +28,7 @@ from sim.scenario.files import EXPERIMENTS
 from tests.cli.ledger_program import LEDGER
 from tests.docs.blocks import BLOCKS
 from tests.patience import HUNG_S, until
+from tests.released.diary_program import LOUD_DIARY, add_to_diary, await_status, deploy
 from tests.released.refusals import record_refusals
 from tests.released.surface import surface
 from tests.sim.recorded_mesh import record_mesh
@@ -37,30 +37,14 @@ HERE = Path(__file__).parent
 DRAWN = ("*.html", "*.csv", "summary.json", "sweep.lock")
 """What is made again from the rest."""
 
-TRANSIENT = ("*.log", "*.sock", "listening", "lock", "work")
-"""Files of a home that name the machine or matter only while a daemon runs."""
+TRANSIENT = ("*.log", "*.sock", "listening", "lock", "work", "store.db-reserve")
+"""Files of a home that name the machine, matter only while a daemon runs, or only reserve space."""
 
 OWN_TOPOLOGY = (
     *("topology", "--constellation", "iridium", "--isl", "mine.py:four_nearest"),
     *("--from", "2026-01-01T00:00:00Z", "--for", "10m"),
 )
 """The command that predicts contacts with the link policy of the manual."""
-
-DIARY = """
-import os
-import sys
-
-
-def keep(client):
-    if "BROKEN" in os.environ:
-        sys.exit("this version is broken")
-    diary = client.folder / "diary"
-    diary.touch()
-    for letter in client.receive("diary"):
-        diary.write_bytes(diary.read_bytes() + letter.body)
-        client.send(letter.name, diary.read_bytes(), port="pages")
-"""
-"""A resident program that adds each letter to a file in its folder, and answers with that file."""
 
 
 def write(folder: Path) -> None:
@@ -81,9 +65,11 @@ def write(folder: Path) -> None:
     write_pipeline_home(folder / "pipeline-home")
     write_closed_home(folder / "closed-home")
     write_resident_home(folder / "resident-home")
+    write_takeover_homes(folder / "takeover-home", folder / "former-origin-home")
     write_local_mesh(folder / "local-mesh")
     write_own_algorithms(folder / "own-algorithms")
-    (folder / "experiments").mkdir()
+    ignored = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(EXPERIMENTS / "rules", folder / "experiments/rules", ignore=ignored)
     for script in EXPERIMENTS.glob("[a-z]*.py"):
         shutil.copy(script, folder / "experiments")
     for pattern in DRAWN:
@@ -128,28 +114,49 @@ def write_pipeline_home(target: Path) -> None:
 
 def write_resident_home(target: Path) -> None:
     """Write a home whose resident program has data in its folder, and has rejected an update."""
-    with daemon_frozen_into(target) as home, tempfile.TemporaryDirectory() as source:
-        Path(source, "diary.py").write_text(DIARY)
+    with daemon_frozen_into(target) as home:
         mesh = Mesh(home)
-        start = partial(mesh.start_resident, on=["frozen"])
-        for deploy, env, status in (
-            (start, {}, "running"),
-            (mesh.update_resident, {"BROKEN": "1"}, "rolled-back"),
-        ):
-            options = {"files": ["diary.py"], "folder": Path(source), "healthy_after_s": 10}
-            deploy("diary", "diary:keep", env=env, **options)
-            until(lambda status=status: mesh.resident("diary")["status"] == status, HUNG_S)
+        deploy(mesh.start_resident, "diary", on=["frozen"])
+        await_status(mesh, "diary", "running")
+        deploy(mesh.update_resident, "diary", env={"BROKEN": "1"})
+        await_status(mesh, "diary", "rolled-back")
         add_to_diary(mesh, b"before")
-        # A letter is deleted only when its reader asks for the next one.
-        until(lambda: not Client(home).get("/v1/letters"), HUNG_S)
+        await_empty_outbox(home)
 
 
-def add_to_diary(mesh: Mesh, text: bytes) -> bytes:
-    """Send a letter to the program `DIARY`, and return its answer."""
-    mesh.send("frozen", text, port="diary")
-    answer = next(mesh.receive("pages", wait_s=HUNG_S))
-    mesh.take(answer)
-    return answer.body
+def write_takeover_homes(target: Path, former_target: Path) -> None:
+    """Write a home with two resident programs, and the home of a station that has lost one.
+
+    The program `diary` has a secret, a proven update, an update that was rolled back, and the job
+    of a command that ran beside it. The program `adopted` was taken over from the other station,
+    which was down by then and so does not know of it.
+    """
+    with daemon_frozen_into(target, "--allow-takeover") as home:
+        mesh = Mesh(home)
+        deploy(mesh.start_resident, "diary", on=["frozen"], secrets={"KEY": "open sesame"})
+        with daemon_frozen_into(former_target, name="former") as former_home:
+            former = Mesh(former_home)
+            mesh.connect(former.status()["addresses"][0])
+            until(lambda: sum(bool(node["slots"]) for node in former.nodes()) == 2, HUNG_S)
+            deploy(former.start_resident, "adopted", on=["frozen"])
+            await_status(former, "adopted", "running")
+            add_to_diary(mesh, b"before", "adopted")
+            command("disconnect", "former", home=home)  # A copy must not dial that port.
+        deploy(mesh.start_resident, "adopted", LOUD_DIARY, on=["frozen"], take_over=True)
+        await_status(mesh, "diary", "running")
+        add_to_diary(mesh, b"first")
+        deploy(mesh.update_resident, "diary", LOUD_DIARY, secrets={"KEY": None})
+        await_status(mesh, "diary", "running")
+        mesh.update_resident("diary", env={"BROKEN": "1"})
+        await_status(mesh, "diary", "rolled-back")
+        await_status(mesh, "adopted", "running")
+        mesh.wait(mesh.exec_resident("diary", ["sh", "-c", "cat $MESHD_FOLDER/diary"], on="frozen"))
+        await_empty_outbox(home)
+
+
+def await_empty_outbox(home: Path) -> None:
+    """Wait until a daemon has delivered all of its letters."""
+    until(lambda: not Client(home).get("/v1/letters"), HUNG_S)
 
 
 def write_closed_home(target: Path) -> None:
@@ -234,11 +241,11 @@ def freeze(folder: Path, target: Path) -> None:
 
 
 @contextmanager
-def daemon_frozen_into(target: Path) -> Iterator[Path]:
+def daemon_frozen_into(target: Path, *flags: str, name: str = "frozen") -> Iterator[Path]:
     """Yield the home of a running daemon, then stop the daemon and copy its home to `target`."""
     with tempfile.TemporaryDirectory() as scratch:
         home = Path(scratch, "home")
-        command("up", "--name", "frozen", "--allow-command", "--detach", home=home)
+        command("up", "--name", name, "--allow-command", *flags, "--detach", home=home)
         try:
             yield home
         finally:

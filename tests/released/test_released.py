@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from packaging.version import Version
 from typer.testing import CliRunner
 
 from meshd.base.distribution import installed_version
@@ -27,8 +28,10 @@ from sim.report.run_folder import read_run
 from sim.world import World
 from tests.cli.conftest import WITHIN_S, up
 from tests.cli.conftest import meshd as command
+from tests.patience import until
 from tests.released import mixed_mesh
-from tests.released.__main__ import OWN_TOPOLOGY, add_to_diary
+from tests.released.__main__ import OWN_TOPOLOGY
+from tests.released.diary_program import add_to_diary, await_status
 from tests.released.python_names import frozen_names
 from tests.released.release_order import frozen_files
 from tests.released.surface import surface
@@ -204,6 +207,65 @@ def test_a_stored_resident_program_starts_its_proven_version(frozen: Path, tmp_p
         assert (summary["version"], node["version"], node["state"]) == (2, 1, "rolled-back")
     finally:
         command("down", home=home)
+
+
+def test_the_frozen_data_of_a_release_is_small(release: Path) -> None:
+    """Each store has a mebibyte of free pages. A ballast file would add seven to each home."""
+    assert sum(path.stat().st_size for path in release.rglob("*")) < 20 << 20
+
+
+def test_every_release_with_takeovers_has_frozen_one() -> None:
+    releases = [each for each in RELEASES if Version(each.name) >= Version("0.10.0")]
+    assert [path.parents[1] for path in frozen_files("takeover-home/store.db")] == releases != []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("frozen", stored("takeover-home"))
+def test_a_stored_history_of_versions_can_be_read_and_reverted_to(frozen: Path, tmp_path: Path):
+    home = thaw(frozen, tmp_path / "home")
+    up(home)
+    try:
+        mesh = Mesh(home)
+        history = mesh.resident_history("diary")
+        assert [(each["version"], each["changes"], each["env"]) for each in history] == [
+            (1, [], {}),
+            (2, ["file diary.py changed"], {}),
+            (3, ["BROKEN set to 1"], {"BROKEN": "1"}),
+        ]
+        assert all(each["has_files"] and each["secrets"] == ["KEY"] for each in history)
+        assert add_to_diary(mesh, b" second") == b"first SECOND"
+        (node,) = mesh.resident("diary")["nodes"]
+        assert (node["version"], node["state"]) == (2, "rolled-back")
+        assert "this version is broken" in str(node["rollback"])
+        (beside,) = mesh.jobs()
+        assert mesh.result(beside["job"]) == [b"first"]
+
+        mesh.revert_resident("diary", 1)
+        until(lambda: mesh.resident("diary")["nodes"][0]["version"] == 4, WITHIN_S)
+        assert add_to_diary(mesh, b" third") == b"first SECOND third"
+    finally:
+        command("down", home=home)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("frozen", stored("takeover-home"))
+def test_a_stored_takeover_holds_when_the_former_origin_returns(frozen: Path, tmp_path: Path):
+    home = thaw(frozen, tmp_path / "home")
+    former_home = thaw(frozen.with_name("former-origin-home"), tmp_path / "former")
+    try:
+        address = up(home)["addresses"][0]
+        up(former_home)
+        mesh, former = Mesh(home), Mesh(former_home)
+        assert former.resident("adopted")["status"] != "taken-over"
+        former.connect(address)
+        former.stop_resident("adopted")
+        until(lambda: former.resident("adopted")["nodes"][0]["state"] == "taken-over", WITHIN_S)
+        await_status(mesh, "adopted", "running")
+        assert mesh.resident("adopted")["origin_name"] == "frozen"
+        assert add_to_diary(mesh, b" after", "adopted") == b"before AFTER"
+    finally:
+        for each in (home, former_home):
+            command("down", home=each)
 
 
 @pytest.mark.long
