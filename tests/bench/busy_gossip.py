@@ -49,7 +49,7 @@ def measure(seed: int = SEED) -> dict[str, float]:
     counts: Counter[str] = Counter()
     rng = Random(seed)
     with Simulation(SCENARIO, seed, trace=False) as mesh:
-        world = mesh._run._world
+        world = mesh._run.mesh.world
         send = world.handlers[SendFrame]
 
         def count_and_send(host: Host, effect: SendFrame) -> None:
