@@ -68,6 +68,7 @@ FINDINGS = {
     "job-awaits-a-destroyed-maker": "A job keeps its blobs while it waits for lost outputs.",
     "damaged-proven-version": "A rollback gets a damaged file back from another node.",
     "only-copy-of-an-update-is-damaged": "An origin keeps asking for a file that no node has.",
+    "notice-of-a-takeover-without-a-route": "A lost notice of a takeover is sent again.",
     "taken-over-node-loses-its-disk": "An old origin remembers a takeover that the node forgets.",
     "retry-removed-before-a-restore": "A restored job may use a removed retry's number again.",
     "removal-lost-by-a-majority": "A guardian keeps a job whose tombstones are all lost.",

@@ -84,6 +84,8 @@ class Copy:
     """The row as it was last written."""
     news: tuple[str, int] = ("", 0)
     """The state and the number of restarts for which a report was last scheduled."""
+    news_at: Instant = 0
+    """The time since which the origin has been owed a report."""
     reported_at: Instant = 0
     """The `sent_at` of the latest report."""
     is_acknowledged: bool = False
@@ -333,20 +335,27 @@ class ResidentMember:
         self._hold(tombstone.row)
         effects += [tombstone.persist(), copy.persist()]
         if not is_revoked:
-            old = tombstone.row
-            followed = ResidentOrder(old.name, old.stamp)
-            effects.append(self._refuse(old.origin, followed, ResidentState.TAKEN_OVER, now))
+            self._report_soon(tombstone, now)
         return effects
 
     def _refuse(self, origin: NodeId, order: ResidentOrder, code: str, now: Instant) -> Effect:
         """Return the report that refuses an order. It is not retransmitted, but the order is."""
+        refused = self._describe_refusal(origin, order, code, self._next_time(now))
         copy = self.copies.get((origin, order.name))
-        report = ResidentReport(order.name, self._booted_at, self._next_time(now), code, 0)
-        report = self._describe(copy, report.sent_at) if copy else report
+        if copy and copy.row.is_taken_over and code == ResidentState.TAKEN_OVER:
+            copy.reported_at = refused.sent_at  # It tells as much as the notice of the takeover.
+        return self._courier.send(origin, refused, now)
+
+    def _describe_refusal(
+        self, origin: NodeId, order: ResidentOrder, code: str, at: Instant
+    ) -> ResidentReport:
+        copy = self.copies.get((origin, order.name))
+        report = ResidentReport(order.name, self._booted_at, at, code, 0)
+        report = self._describe(copy, at) if copy else report
         refused = replace(report, state=code, stamp=order.stamp, goal=None)
         if code == ResidentState.TAKEN_OVER:
             refused = replace(refused, takeover=self._namesakes(origin, order).latest_takeover)
-        return self._courier.send(origin, refused, now)
+        return refused
 
     def _refusal(self, origin: NodeId, order: ResidentOrder, holder: NodeId) -> str:
         """Return the code with which a new order is refused, or "" if it is accepted.
@@ -489,6 +498,7 @@ class ResidentMember:
 
     def _report_soon(self, copy: Copy, now: Instant) -> None:
         copy.is_acknowledged = False
+        copy.news_at = now
         copy.reported_at = 0
         self._reports.add(copy, now)
 
@@ -504,9 +514,12 @@ class ResidentMember:
 
     def _report(self, copy: Copy, now: Instant) -> list[Effect]:
         """Send a report once its state is on disk, or else wait for the next contact."""
-        origin = copy.row.origin
+        row = copy.row
+        origin = row.origin
         copy.is_acknowledged = False
-        if self._is_revoked(copy.row) and origin != self._context.me:
+        # An origin that was taken over may be gone for ever. If it lives, it has asked by now.
+        is_given_up = row.is_taken_over and now - copy.news_at > REFRESH_NS
+        if is_given_up or (self._is_revoked(row) and origin != self._context.me):
             self._reports.remove(copy)
             return []
         departure = self._courier.departure(origin, now)
@@ -515,9 +528,14 @@ class ResidentMember:
             return []
         copy.has_new_output = False
         copy.reported_at = self._next_time(now)
-        report = self._describe(copy, copy.reported_at)
+        if row.is_taken_over:
+            followed = ResidentOrder(row.name, row.stamp)
+            code = ResidentState.TAKEN_OVER
+            report = self._describe_refusal(origin, followed, code, copy.reported_at)
+        else:
+            report = self._describe(copy, copy.reported_at)
         # Metrics are not stored, so a report with no other news has nothing to write.
-        write = WRITE_BARRIER if report.metrics and copy.saved == copy.row else copy.persist()
+        write = WRITE_BARRIER if report.metrics and copy.saved == row else copy.persist()
         return [write, *self._reports.send(copy, [origin], report, now)]
 
     def _next_time(self, now: Instant) -> Instant:

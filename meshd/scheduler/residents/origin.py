@@ -252,7 +252,8 @@ class ResidentOrigin:
             report = masked_report(report, self.history.masked.get(report.name, ()))
             report = replace(report, rollback=reason_in(report, last))
             effects = self._record(self.rollouts[report.name], member, report, now)
-        if report.goal is not None:  # A refusal is not retransmitted.
+        # The notice of a takeover is the only refusal that is retransmitted.
+        if report.goal is not None or report.state == ResidentState.TAKEN_OVER:
             seen = ResidentReportSeen(report.name, report.sent_at)
             effects.append(self._courier.send(node, seen, now))
         return effects

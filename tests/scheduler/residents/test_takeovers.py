@@ -12,12 +12,13 @@ from meshd.core.folder_owner import FolderOwner
 from meshd.core.residents import RemoveResident, StopResident
 from meshd.host.adapters.home_folder import resident_folder
 from meshd.host.adapters.owner_files import folder_owners, record_owner
+from meshd.scheduler.residents import member
 from meshd.scheduler.residents.copy_rows import COPY_ROW, CopyRow, reattach_folders
 from meshd.scheduler.residents.takeovers import Namesakes
 from protocols.errors import MeshError
 from protocols.features import V10
 from protocols.resident import ResidentOrder
-from protocols.types import NodeId
+from protocols.types import SECOND, NodeId
 from tests.scheduler.residents.resident_fleet import Fleet, running
 
 
@@ -87,6 +88,40 @@ def test_a_takeover_keeps_the_folder_and_the_version_to_roll_back_to() -> None:
     assert (after.program, after.current) == (before.program, before.proven)
     assert fleet.states("c") == "b rolled-back 1"
     assert fleet.states() == "b taken-over 0, c running 1"
+
+
+def drop_notices(fleet: Fleet, count: int) -> list[int]:
+    """Make "a" miss its first notices of a takeover, and return the times at which any arrive."""
+    origin = fleet.world.node("a").residents.origin
+    on_report = origin.on_report
+    arrivals = []
+
+    def on_lossy_report(node, report, now):
+        if report.state == "taken-over" and report.stamp:
+            arrivals.append(now)
+            if len(arrivals) <= count:
+                return []
+        return on_report(node, report, now)
+
+    origin.on_report = on_lossy_report
+    return arrivals
+
+
+def test_the_notice_of_a_takeover_is_repeated_until_the_old_origin_has_it() -> None:
+    fleet = running()
+    arrivals = drop_notices(fleet, 2)
+    take_over(fleet, "c")
+    fleet.wait(400)
+    assert (fleet.states(), len(arrivals)) == ("b taken-over 0, c running 1", 3)
+
+
+def test_the_notice_of_a_takeover_is_given_up_when_the_origin_would_ask(monkeypatch) -> None:
+    monkeypatch.setattr(member, "REFRESH_NS", 20 * SECOND)
+    fleet = running()
+    arrivals = drop_notices(fleet, 100)
+    take_over(fleet, "c")
+    fleet.wait(400)
+    assert len(arrivals) == 2
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
