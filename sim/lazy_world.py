@@ -565,9 +565,11 @@ class LazyWorld(World):
             host = self._by_site.get(site)
             if self.fleet.alive[site] or (host is not None and host.name in self.destroyed):
                 continue
-            self.fleet.alive[site] = True
             if self.kept_down:
                 self.kept_down.discard(self.lattice.name_of(site))
+            if host is not None and self.postpones_start(host):
+                continue
+            self.fleet.alive[site] = True
             if host is not None and (
                 host.rows
                 or host.name in self._unconfigured

@@ -252,3 +252,19 @@ def test_a_job_can_name_a_node_beyond_its_origins_neighbourhood() -> None:
     job = submit_job(world, Submit(source="London", sink="London", shards=1, estimate_s=1, on=far))
     world.run_for(8 * SECOND)
     assert list(world.recorder.jobs[job].endings) == ["completed"], world.recorder.jobs[job]
+
+
+def test_a_site_that_cannot_start_on_a_sick_disk_is_dead_until_the_disk_is_repaired() -> None:
+    world = world_of(scenario_of())
+    path_taken(world, "London", "Sydney")
+    host = world.host("London")
+    site = world.lattice.index_of("London")
+    world.sick_disk(host).add("full")
+    world.kill("London")
+    world.start("London")
+    world.run_for(3 * SECOND)
+    assert (host.node, world.fleet.alive[site]) == (None, False)
+    world.sick_disk(host).remove("full")
+    world.run_for(3 * SECOND)
+    assert host.node is not None
+    assert world.fleet.alive[site]
