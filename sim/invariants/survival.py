@@ -137,20 +137,26 @@ class JobSurvival:
         earlier = (state for state in states.values() if 0 < state.ends_at < newest.ends_at)
         if any(state.members and state.is_majority(set(lost)) for state in earlier):
             return False
+        has_files = any(_has_files(host, job) for host in intact if host.id in newest.voters)
+        return has_files and newest.is_majority(self._able_to_vote(job, logs, intact))
+
+    def _able_to_vote(self, job: JobId, logs: list[JobLog], intact: list[Host]) -> set[NodeId]:
+        """Return the nodes that have acknowledged a job, or can prove that they never have."""
         since = min((log.at for log in logs), default=0)
         # A guardian that never received the job may vote only if it has not restarted.
         restarted = {name for at, _, name in self._recorder.lives if at >= since}
         # A strict submission may be cut short before any candidate could prove that.
         is_unaccepted = bool(logs) and not any(log.reports["accepted"] for log in logs)
+        # The proof of a guardian that began as a learner is only in the first leader's memory.
+        is_forgotten = any(self._simulator.name_of(log.node) in restarted for log in logs)
+        needs_record = is_unaccepted or is_forgotten
         proved = {node for host in intact for node in founders_of(_replicated_rows(host, job))}
-        voters = [
-            host
+        return {
+            host.id
             for host in intact
-            if states[host.id].acknowledged is not None
-            or (host.name not in restarted and (host.id in proved or not is_unaccepted))
-        ]
-        has_files = any(_has_files(host, job) for host in intact if host.id in newest.voters)
-        return has_files and newest.is_majority({host.id for host in voters})
+            if raft_state_in(host.rows, job).acknowledged is not None
+            or (host.name not in restarted and (host.id in proved or not needs_record))
+        }
 
     def _is_back_alone(self, log: JobLog) -> bool:
         """Return whether a backup has brought back a job that its other guardians have deleted."""

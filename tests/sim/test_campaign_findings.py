@@ -71,6 +71,7 @@ FINDINGS = {
     "notice-of-a-takeover-without-a-route": "A lost notice of a takeover is sent again.",
     "taken-over-node-loses-its-disk": "An old origin remembers a takeover that the node forgets.",
     "retry-removed-before-a-restore": "A restored job may use a removed retry's number again.",
+    "learner-of-a-restarted-leader": "A guardian that was never admitted is no part of a majority.",
     "removal-lost-by-a-majority": "A guardian keeps a job whose tombstones are all lost.",
 }
 """The name of each stored scenario, and what it shows."""
