@@ -283,7 +283,9 @@ class Membership:
             self._count_missed_passes(lost.node, 1, now)
             return
         self._links.pop(lost.node, None)
-        if not lost.expected and lost.code != "disconnected":
+        if lost.code == "disconnected":
+            self._missing.pop(lost.node, None)  # A caller tells this only when it is dialled back.
+        elif not lost.expected:
             grace_ns = 0 if lost.code == "silent" else self._router.pace.stretch(MISSED_NS)
             self._expect([lost.node], now + grace_ns * self._router.local_health.multiplier)
             if lost.node in self._missing and self._router.contact_end(lost.node, now) is not None:

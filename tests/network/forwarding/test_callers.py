@@ -11,6 +11,7 @@ from meshd.core import (
     FrameReceived,
     LinkDown,
     LinkFailed,
+    LinkLost,
     LinkReady,
     LinkUp,
     OpenLink,
@@ -64,7 +65,11 @@ def test_a_caller_that_has_disconnected_is_forgotten() -> None:
     b = node_b(ROW)
     at, _ = b.wake()
     b.neighbours.handle(LinkUp(L1, A, True), at)
-    assert b.hello(L1, at, answers=0) == [CloseLink(L1, "disconnected"), Persist(ROW[0], None)]
+    assert b.hello(L1, at, answers=0) == [
+        CloseLink(L1, "disconnected"),
+        LinkLost(None, A, True, "disconnected"),
+        Persist(ROW[0], None),
+    ]
     b.neighbours.handle(LinkDown(L1, "disconnected"), at)
     assert b.neighbours.next_deadline() is None
 

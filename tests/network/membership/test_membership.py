@@ -200,6 +200,17 @@ def test_a_refuted_suspicion_pauses_unless_another_node_has_it() -> None:
     assert published(effects) == [suspicion_of(B, refuted_at)]
 
 
+def test_a_caller_that_has_closed_its_bootstrap_link_is_suspected_no_more() -> None:
+    """Otherwise its seed would suspect a healthy satellite every ten minutes, and in every gap."""
+    harness = MembershipHarness()
+    harness.tell(LinkLost(LinkId(1), B, False, "peer-closed"))
+    assert published(harness.tell(TimerFired(), T0 + 2 * SECOND)) == [suspicion_of(B)]
+    dialled_back = LinkLost(None, B, True, "disconnected")
+    assert published(harness.tell(dialled_back, T0 + 3 * SECOND)) == [SuspicionReport(())]
+    assert harness.membership.verdict(B) is None
+    assert not harness.membership.missing
+
+
 def test_a_refuted_suspicion_does_not_return_after_the_contact() -> None:
     """Otherwise the half of the mesh that has just been cut off would declare the node dead."""
     harness = MembershipHarness()
