@@ -52,6 +52,9 @@ LISTED_ROW = RowKind("listed/", packed(PublishedFile), RowPolicy.SOFT_STATE)
 LISTING_ROW = RowKind("listing/", decode_time, RowPolicy.SOFT_STATE)
 """The stored rows that say, for each other node, as of when its files are known."""
 
+EMPTY_ROW = RowKind("listing-empty/", decode_time, RowPolicy.SOFT_STATE)
+"""The stored rows that say when each node whose list was dropped as empty last had no files."""
+
 EXCLUDED_ROW = RowKind("listing-excluded/", bytes.decode, RowPolicy.SOFT_STATE)
 """The empty rows that mark the lists of nodes without a valid certificate."""
 
@@ -125,8 +128,9 @@ class FileListings:
             case StatementAccepted(author=author, body=body):
                 return self._on_presence(author, body) if isinstance(body, Presence) else []
             case NodeForgotten(node=node):
-                self.empty_as_of.pop(node, None)
-                return self._forget(node)
+                if self.empty_as_of.pop(node, None) is None:
+                    return self._forget(node)
+                return [*self._forget(node), Persist(EMPTY_ROW.prefix + node, None)]
             case TrustRevoked(node=node):
                 return self._exclude(node)
             case FilesWanted():
@@ -144,6 +148,7 @@ class FileListings:
         return self.retries.next_deadline() if self._is_following else None
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
+        self.empty_as_of = {NodeId(node): as_of for node, as_of in EMPTY_ROW.read(rows)}
         files: dict[NodeId, list[PublishedFile]] = defaultdict(list)
         for key, value in rows:
             if key.startswith(LISTED_ROW.prefix):
@@ -302,7 +307,8 @@ class FileListings:
         listing.asked_at = 0
         if not table.files and not self._says_it_has_files(node):
             self.empty_as_of[node] = listing.as_of
-            return [*effects, *self._forget(node)]
+            row = Persist(EMPTY_ROW.prefix + node, b"%d" % listing.as_of)
+            return [*effects, *self._forget(node), row]
         if effects or changes.added:  # A reply without news is not worth a commit.
             effects.append(Persist(LISTING_ROW.prefix + node, b"%d" % listing.as_of))
         return effects

@@ -113,7 +113,8 @@ def test_a_node_that_restarts_without_files_is_forgotten():
     world.restart("c")
     world.run_for(2 * POLL_NS)
     assert not world.node("a").listings.view()
-    assert not [key for key in world.host("a").rows if key.startswith("list")]
+    rows = [key for key in world.host("a").rows if key.startswith("list")]
+    assert rows == [f"listing-empty/{world.host('c').id}"]
 
 
 def test_the_files_of_a_revoked_node_stay_listed_as_out_of_reach(sent):

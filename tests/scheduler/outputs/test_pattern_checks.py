@@ -159,7 +159,8 @@ def test_a_node_remembers_its_latest_removed_outputs_across_a_restart(world, mon
     assert list(map(world.node("b").files.was_removed, names)) == [False, True]
 
 
-def test_removed_outputs_are_not_called_lost_after_the_polls_have_ended(world, monkeypatch):
+@pytest.mark.parametrize("restarts", [0, 2])
+def test_removed_outputs_are_not_called_lost_after_polls_have_ended(world, monkeypatch, restarts):
     monkeypatch.setattr(published, "ADVERTISE_EMPTY_NS", SECOND)
     job = run(world, "raw", publish="p")
     home = world.host("a")
@@ -169,6 +170,8 @@ def test_removed_outputs_are_not_called_lost_after_the_polls_have_ended(world, m
     world.run_for(70 * SECOND)
     assert world.host("b").id not in home.node.listings.view()
     world.kill("b")
+    for _ in range(restarts):
+        reboot(world, "a")
     world.run_for(60 * SECOND)
     assert home.node.router.directory.is_gone(world.host("b").id)
     lists = known_files(home.node, home.id, world.now)
