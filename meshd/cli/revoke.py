@@ -92,7 +92,7 @@ def revoke(
     elif unlisted:
         raise InputError("usage", "--unlisted takes a token's id, which has 16 hexadecimal digits")
     else:
-        revoke_certificates(folder_of(operator), text, instant_of(at), home, json)
+        revoke_certificates(folder_of(operator), text, at, home, json)
 
 
 def _find_node(folder: Path, text: str, home: Path | None) -> str | None:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from meshd.base.names import some_names
-from meshd.cli.operator import later_sequence, node_in, publish_records
+from meshd.cli.operator import instant_of, later_sequence, node_in, publish_records
 from meshd.client.connection import Client
 from meshd.core.trust.revoked_certificates import KnownRevocations, RevokedSerial
 from meshd.host.adapters.address import in_base58
@@ -36,14 +36,20 @@ class _MeshView:
 
 
 def revoke_certificates(
-    folder: Path, text: str, now: Instant, home: Path | None, json: bool
+    folder: Path, text: str, at: str | None, home: Path | None, json: bool
 ) -> None:
-    """Revoke the certificates that a serial number, a node's id or its address names."""
+    """Revoke the certificates that a serial number, a node's id or its address names.
+
+    The revocation is dated by the daemon's clock, unless `at` gives a time or no daemon runs.
+    """
+    now = instant_of(at)
     which = in_base58(text) if text.isalnum() else node_in([text])
     published = True
     with CertificateAuthority.locked(folder) as authority:
         try:
-            signed, services = _revoke_in_mesh(Client(home), authority, which, now)
+            client = Client(home)
+            now = now if at else instant_of(client.get("/v1/status")["mission_time"])
+            signed, services = _revoke_in_mesh(client, authority, which, now)
         except MeshError as error:
             if error.code != "no-daemon":
                 raise

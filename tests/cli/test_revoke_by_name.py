@@ -11,11 +11,13 @@ from meshd.client.connection import Client
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.host.adapters.token_book import IssuedToken, record_tokens
 from protocols.errors import MeshError
-from tests.cli.conftest import meshd
+from tests.cli.conftest import meshd, up
 
 pytestmark = pytest.mark.long
 
 NO_CERTIFICATES = {"revoked": {}, "certificates": [], "revocations": {}}
+
+STATUS = {"mission_time": "2026-01-01T12:00:00Z"}
 
 
 @pytest.fixture
@@ -52,7 +54,7 @@ def test_a_name_revokes_a_node_only_if_nothing_else_has_it(acme: Path, monkeypat
     names = ("bob", "twin", "twin", "alice")
     nodes = {sign(acme, str(number)): name for number, name in enumerate(names)} | {"x": "foreign"}
     rows = [{"node": node, "name": name, "reachable": True} for node, name in nodes.items()]
-    answers = {"/v1/nodes": rows, "/v1/certificates": NO_CERTIFICATES}
+    answers = {"/v1/nodes": rows, "/v1/certificates": NO_CERTIFICATES, "/v1/status": STATUS}
     answers |= {f"/v1/certificates/{n}/services": {"services": [], "warnings": []} for n in nodes}
     monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
     record_tokens(acme, [IssuedToken("a" * 16, "alice")])
@@ -69,6 +71,7 @@ def test_a_revocation_names_the_services_that_it_ends(acme: Path, monkeypatch, c
     revoked = {authority.id: [authority.book.certificates[0].serial]}
     answers = {
         "/v1/nodes": [],
+        "/v1/status": STATUS,
         "/v1/certificates": NO_CERTIFICATES | {"revoked": revoked},
         f"/v1/certificates/{node}/services": {"services": ["bank@0a", "plain"], "warnings": []},
     }
@@ -81,7 +84,27 @@ def test_a_revocation_names_the_services_that_it_ends(acme: Path, monkeypatch, c
 
 
 def test_a_daemon_that_cannot_make_a_revocation_final_is_refused(acme: Path, monkeypatch) -> None:
-    answers = {"/v1/nodes": [], "/v1/certificates": {"revoked": {}, "certificates": []}}
+    answers = {
+        "/v1/nodes": [],
+        "/v1/certificates": {"revoked": {}, "certificates": []},
+        "/v1/status": STATUS,
+    }
     monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
     assert refusal(acme, sign(acme, "a")) == "node-too-old"
     assert not CertificateAuthority.open(acme).book.certificates[0].revoked
+
+
+def test_a_revocation_is_dated_by_the_clock_of_the_mesh(acme: Path) -> None:
+    past = "2020-01-01T00:00:00Z"
+    sign(acme, "a", "--at", past)
+    lost = sign(acme, "lost", "--at", past)
+    home = acme.parent / "a"
+    command = ("operator", "revoke", lost, "--operator", str(acme))
+    up(home, "--trust", str(acme / "operator.toml"), "--epoch", past)
+    try:
+        early = meshd(*command, "--at", "2021-01-01T00:00:00Z", home=home)
+        assert "is dated 2021-01-01" in early.err and "[bad-time]" in early.err
+        done = meshd(*command, home=home)
+        assert done.code == 0 and "published" in done.out + done.err
+    finally:
+        meshd("down", home=home)

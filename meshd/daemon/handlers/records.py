@@ -16,6 +16,8 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.address import validate_address
+from meshd.network.gossip.gossip import FUTURE_MAX_NS
+from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import RECORDS_MAX
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.errors import InputError, MeshError
@@ -52,8 +54,8 @@ class RecordsApi:
         """Add operator-signed records to this node's gossip, as if a neighbour had sent them.
 
         Raises:
-            InputError: "bad-record" if a record is malformed or of the wrong kind, or
-                "records-full" if the request has too many.
+            InputError: "bad-record" if a record is malformed or of the wrong kind, "bad-time" if
+                it is dated in the future, or "records-full" if the request has too many.
             MeshError: The code with which any node would reject one of the records, "time-out"
                 if the node does not apply them in time, "stale-record" or "stale-revocations".
         """
@@ -113,7 +115,7 @@ class RecordsApi:
             raise MeshError("stale-revocations", message)
 
     def _checked(self, data: bytes) -> StatementEntry:
-        """Decode a record and verify its kind, its signature and its author's authority."""
+        """Decode a record and verify its kind, signature, date and author's authority."""
         try:
             entry = decode_entry(_record.decode(data))
         except msgspec.DecodeError as error:
@@ -122,10 +124,15 @@ class RecordsApi:
             message = "only revocations, changes of the sky and outage schedules can be loaded"
             raise InputError("bad-record", message)
         verify(entry.record, entry.statement, self._context.verifier)
-        code = self._node.trust.refusal(entry.statement, self._context.clock.now())
+        now = self._context.clock.now()
+        code = self._node.trust.refusal(entry.statement, now)
         if code:
             author, kind = entry.key
             raise MeshError(code, f"no node would accept the {kind} of {author}")
+        if entry.statement.issued_at > now + FUTURE_MAX_NS:
+            dates = f"{format_time(entry.statement.issued_at)}, but it is {format_time(now)} here"
+            advice = "check both clocks, or give the mesh's time with --at"
+            raise InputError("bad-time", f"a record is dated {dates}; {advice}")
         return entry
 
     # --- bootstrap ------------------------------------------------------------------------------
