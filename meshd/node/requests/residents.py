@@ -236,7 +236,7 @@ def _check_room(context: RequestContext, request: StartResident, nodes: list[Nod
     if own_code == "resident-exists" and (has_claim or residents.member.has_orphan(name)):
         own_code = ""
     if context.me in nodes and own_code == "resident-exists":
-        advice = f"choose another name, or use: meshd resident stop {name} --here"
+        advice = f"choose another name, or use: meshd resident run {name} --take-over"
         raise MeshError("resident-exists", f"this node runs {name} for another node; {advice}")
     running = [each for each in residents.origin.rollouts.values() if each.goal == "run"]
     for node in nodes:
@@ -298,6 +298,7 @@ def _default_canaries(
     """Return the canaries of an update that names none.
 
     The default is the running node with the earliest contact, or else the next best of `nodes`.
+    A node whose disk is sick comes last, because it could not store the update.
     The canaries of an unfinished rollout come first. Otherwise each further update, even a repeated
     one, would put an unproven version on one more node, until none was healthy.
     """
@@ -315,7 +316,7 @@ def _default_canaries(
         is_absent = path is None or context.node.membership.verdict(node) in ("left", "gone")
         state_rank = _CANARY_RANKS.get(report.state if report else ResidentState.ORDERED, _UNFIT)
         arrival = path.arrive if path else NANOSECONDS_MAX
-        is_useless = is_absent or state_rank == _UNFIT
+        is_useless = is_absent or state_rank == _UNFIT or router.directory.is_sick(node)
         return is_useless, node not in trying, state_rank, arrival, context.names.name_of(node)
 
     return (min(nodes, key=rank),)

@@ -54,7 +54,8 @@ class Residents:
             return min(named, key=lambda view: view.is_removed)
         known = ", ".join(sorted({view.name for view in views})) or "none"
         message = f"this daemon has no resident program {name!r}; its resident programs: {known}"
-        raise NotFound("unknown-resident", message)
+        advice = f"ask the node that started it or, if that is lost, use: meshd resident run {name}"
+        raise NotFound("unknown-resident", f"{message}; {advice} --take-over")
 
     def next_deadline(self) -> Instant | None:
         if not (self.origin.rollouts or self.member.copies):

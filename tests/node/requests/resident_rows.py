@@ -81,7 +81,11 @@ async def resident_after_its_dry_run(mesh):
     return await start(mesh)
 
 
-@row("resident-exists", "this node runs x for another node", "ab")
+@row(
+    "resident-exists",
+    "for another node; choose another name, or use: meshd resident run x --take-over",
+    "ab",
+)
 async def resident_with_a_namesake_from_another_node(mesh):
     await start_from_b(mesh)
     return await start(mesh)

@@ -19,6 +19,7 @@ from meshd.core import (
     ResidentEnded,
     ResidentLoadChanged,
     ResidentLogged,
+    StoreChanged,
     TimerFired,
 )
 from meshd.core.residents import RemoveResident, StopResident
@@ -209,6 +210,14 @@ def test_an_unreachable_node_is_no_default_canary_and_blocks_no_other_node() -> 
     assert fleet.states() == "b running 2, c running 2"
 
 
+def test_a_node_with_a_sick_disk_is_no_default_canary() -> None:
+    fleet = running()
+    fleet.world.inject(fleet.world.host("b"), StoreChanged("disk-full"))
+    fleet.wait(2)
+    fleet.update("second")
+    assert [name for name, each in fleet.shown().items() if each.is_canary] == ["c"]
+
+
 def test_another_canary_replaces_a_silent_one() -> None:
     fleet = running()
     fleet.world.kill("b")
@@ -216,6 +225,12 @@ def test_another_canary_replaces_a_silent_one() -> None:
     fleet.update("second", canary="c")
     fleet.wait(15)
     assert fleet.states() == "b ordered 1, c running 2"
+
+
+def test_a_node_that_lacks_a_program_names_the_takeover() -> None:
+    fleet = Fleet()
+    with pytest.raises(MeshError, match="meshd resident run fire --take-over"):
+        fleet.update("second")
 
 
 # --- lost disks and older backups ----------------------------------------------------------------
