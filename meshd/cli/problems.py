@@ -41,6 +41,16 @@ def describe_down_links(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield f"the link to {link['name']} has been down since {link['since']}: {cause}", advice
 
 
+def problem_codes(row: dict[str, Any]) -> str | None:
+    """Return a node's PROBLEMS column: the codes, and the age of the oldest report among them."""
+    problems = row.get("problems")  # Releases up to 0.4.0 have none.
+    if not problems:
+        return None
+    codes = ",".join(each["code"] for each in problems)
+    age = format_age(max(each["age_s"] for each in problems))
+    return codes if row["me"] else f"{codes} ({age} ago)"
+
+
 def format_age(age_s: float) -> str:
     """Format the age of a report with one unit, such as "3 h"."""
     if age_s >= 2 * _DAY_S:

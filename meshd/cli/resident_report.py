@@ -61,11 +61,18 @@ _EXPLANATIONS: dict[str, str] = {
     "run {name} --take-over` takes it over, unless the node's release is 0.9.0",
     "resident-full": "refused, because the node has its maximum number of programs; stop one",
     "blob-missing": "the program's files are lost; send them with: meshd resident update {name}",
-    "store-full": "no room for the program's files; see `meshd disk` there",
+    "store-full": "no room for the program's files; `meshd resident exec {name} --on NODE` can "
+    "delete files there, and `meshd disk` on the node shows what uses the space",
     "holder-gone": "has left or has been declared dead, so the report may be out of date",
     "certificate-revoked": "the certificate was revoked, so no order or report gets through",
 }
 """The explanation of each state or code of a node that calls for patience or action."""
+
+_ABSENCES = {"holder-gone": "gone", "certificate-revoked": "revoked"}
+"""The word that tables show for each reason why a node cannot report."""
+
+_FORMER_CANARY = "may still try version {version}, if it was ordered to as an earlier canary"
+"""The explanation of a held node that has the latest version, or fails to fetch files."""
 
 _ROLLBACKS_SHOWN = 3
 """Number of different outputs of a rejected version that `show` prints."""
@@ -84,6 +91,13 @@ _OUTDATED = (
 
 _LEFT_OUT = "taken out, with its folder; put it back with: meshd resident update {name} --on NODE"
 """The explanation of a node that a user has taken out of the program."""
+
+
+def present_state(node: dict[str, Any]) -> str:
+    """Return the state of a `ResidentNode`, or why its last report says nothing about it now."""
+    if not node["code"]:
+        return str(node["state"])
+    return "taken out" if node.get("left_out") else _ABSENCES.get(node["code"], node["code"])
 
 
 def print_rollout(summary: dict[str, Any], json: bool) -> None:
@@ -227,15 +241,17 @@ def _print_rollbacks(nodes: list[dict[str, Any]]) -> None:
 def _notes(summary: dict[str, Any]) -> Iterator[str]:
     """Yield each explanation, error and problem once, with the nodes to which it applies."""
     explanations = {state: text.format_map(summary) for state, text in _EXPLANATIONS.items()}
-    explanations[ResidentState.HELD] = _why_held(summary)
+    waiting = _why_held(summary)
     names_by_note = defaultdict(list)
     for node in summary["nodes"]:
         is_down = _state(node) == ResidentState.BACKOFF and _has_rejected(node, summary)
+        may_try = node["version"] == summary["version"] or node["state"] == "store-full"
+        why_held = _FORMER_CANARY.format_map(summary) if may_try else waiting
         notes = (
             _DOWN_AFTER_ROLLBACK.format_map(summary)
             if is_down
             else explanations.get(node["state"]),
-            _is_held(node) and explanations[ResidentState.HELD],
+            _is_held(node) and why_held,
             node.get("left_out") and _LEFT_OUT.format_map(summary),
             explanations.get(node["code"]),
             node["error"] and f"last error: {node['error']}",
@@ -255,9 +271,11 @@ def _state(node: dict[str, Any]) -> ResidentState:
 
 
 def _state_with_role(node: dict[str, Any]) -> str:
+    role = "canary" if node["canary"] else ""
     if node.get("left_out"):  # Release 0.9.0 sends neither this key nor "held".
-        return f"{node['state']} (taken out)"
-    return f"{node['state']} (canary)" if node["canary"] else str(node["state"])
+        role = "taken out"
+    remarks = ", ".join(filter(None, (role, _ABSENCES.get(node["code"]))))
+    return f"{node['state']} ({remarks})" if remarks else str(node["state"])
 
 
 def _is_held(node: dict[str, Any]) -> bool:
@@ -303,7 +321,7 @@ def _sandbox(nodes: list[dict[str, Any]]) -> str:
 
 
 def _state_counts(summary: dict[str, Any]) -> str:
-    counts = Counter(node["code"] or node["state"] for node in summary["nodes"])
+    counts = Counter(map(present_state, summary["nodes"]))
     return ", ".join(f"{count} {state}" for state, count in counts.most_common())
 
 

@@ -25,7 +25,7 @@ from meshd.cli.output import (
     print_records,
     print_result,
 )
-from meshd.cli.problems import describe_down_links, describe_group, format_age
+from meshd.cli.problems import describe_down_links, describe_group, problem_codes
 from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
 from meshd.client.links import events_path
@@ -344,7 +344,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
             + (", must be upgraded" if row.get("too_old") else "")
             + (", behind" if row.get("behind") else "")
         ),
-        "PROBLEMS": _problem_codes,
+        "PROBLEMS": problem_codes,
         "SITE": lambda row: None if row["site"] in ("", row["name"]) else row["site"],
         "DELAY": lambda row: format_ms(row["delay_ms"]) if row["reachable"] else "no route",
         "BUSY": lambda row: (
@@ -365,16 +365,6 @@ def nodes(home: Home = None, json: Json = False) -> None:
     }
     empty = "no node is known yet, not even this one: the daemon has just started"
     print_records(rows, columns, empty, json=json, spare=("MEMORY",))
-
-
-def _problem_codes(row: dict[str, Any]) -> str | None:
-    """Return a node's PROBLEMS column: the codes, and the age of the oldest report among them."""
-    problems = row.get("problems")  # Releases up to 0.4.0 have none.
-    if not problems:
-        return None
-    codes = ",".join(each["code"] for each in problems)
-    age = format_age(max(each["age_s"] for each in problems))
-    return codes if row["me"] else f"{codes} ({age} ago)"
 
 
 def _power_reserve(row: dict[str, Any]) -> str:

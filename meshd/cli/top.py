@@ -20,8 +20,9 @@ from meshd.cli.output import (
     table_lines,
     tabulate,
 )
-from meshd.cli.problems import format_age
+from meshd.cli.problems import format_age, problem_codes
 from meshd.cli.resident_metrics import format_metrics
+from meshd.cli.resident_report import present_state
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import full_screen, print_json, print_line
 from protocols.errors import MeshError
@@ -120,9 +121,10 @@ def screen(
 def _nodes(nodes: list[dict[str, Any]]) -> list[str]:
     """Return the table of nodes, without the outdated load of those that do not answer."""
 
-    def urgency(node: dict[str, Any]) -> tuple[bool, bool, int]:
+    def urgency(node: dict[str, Any]) -> tuple[bool, bool, bool, int]:
         busy = (node["running"] or 0) + (node["queued"] or 0)
-        return node["state"] not in ("suspect", "gone"), not node.get("drained"), -busy
+        is_heard = node["state"] not in ("suspect", "gone")
+        return is_heard, not node.get("problems"), not node.get("drained"), -busy
 
     columns: Columns = {
         "NODE": "name",
@@ -132,6 +134,8 @@ def _nodes(nodes: list[dict[str, Any]]) -> list[str]:
         "QUEUED": "queued",
         "ID": "node",
     }
+    if any(node.get("problems") for node in nodes):
+        columns = {**columns, "PROBLEMS": problem_codes}
     no_load = dict.fromkeys(("slots", "running", "queued"))
     rows = [node if node["state"] in ("alive", "dark") else node | no_load for node in nodes]
     return table_lines(*tabulate(sorted(rows, key=urgency), columns))
@@ -181,13 +185,15 @@ def _residents(programs: list[dict[str, Any]], width: int) -> list[str]:
     """Return the table with a row for each node of each resident program."""
 
     def urgency(row: dict[str, Any]) -> tuple[bool, bool]:
+        if row.get("left_out"):
+            return True, True
         state = ResidentState.parse(row["code"] or row["state"])
         return not (state.is_failing or state == ResidentState.OTHER), state.is_stopped
 
     columns: Columns = {
         "PROGRAM": "program",
         "NODE": "node_name",
-        "STATE": lambda row: row["code"] or row["state"],
+        "STATE": present_state,
         "VERSION": "version",
         "REPORTED": lambda row: None if row["age_s"] is None else f"{format_age(row['age_s'])} ago",
     }

@@ -54,7 +54,7 @@ ADVICE = {
     "clock-wrong": "set the clock that is wrong, with NTP or GPS",
     "copy-missing": "it is replaced once its job has ended, if another node of this operator has "
     "room and accepts jobs",
-    "disk-filling": "free some space on the node's disk before it is full",
+    "disk-filling": "free some space on the node's disk",
     "disk-full": "free some space on the node's disk; it accepts nothing until then",
     "elements-old": _NEW_ORBITS,
     "file-lost": f"publish the file again if its source still exists; {_CHECK_DISK}",
