@@ -33,3 +33,5 @@ def test_bad_update_is_shown_as_rolled_back(browser: Browser, tmp_path: Path) ->
         expect(panel).to_contain_text("Latest version: 2. Nodes: 1 rolled-back.")
         expect(panel).to_contain_text("a (canary)rolled-backversion 1;")
         expect(panel).to_contain_text("<b>no band")
+        Mesh(home).stop_resident("fire", on=["a"])
+        expect(panel).to_contain_text("a (taken out)stopped")

@@ -6,14 +6,21 @@ import { Go, List, Row } from "./parts.jsx";
 // Any other state is a failure, or the error code of a refusal.
 const ORDINARY = /^(held|ordered|fetching|proving|running|stopping|stopped(-locally)?|removing)$/;
 
-const isFailing = (row) => Boolean(row.code) || !ORDINARY.test(row.state);
+const ABSENCES = { "holder-gone": "gone", "certificate-revoked": "revoked" };
+
+// The last report of a node that cannot report says nothing about it now.
+const stateOf = (row) => ABSENCES[row.code] ?? (row.code || row.state);
+
+const roleOf = (row) => (row.left_out ? " (taken out)" : row.canary && " (canary)");
+
+const isFailing = (row) => !row.left_out && !ORDINARY.test(stateOf(row));
 
 // A long list is cut short, so the nodes that need attention come first.
 const byUrgency = (a, b) => isFailing(b) - isFailing(a) || b.canary - a.canary;
 
 function tally(rows) {
   const counts = new Map();
-  for (const { state } of rows) counts.set(state, (counts.get(state) ?? 0) + 1);
+  for (const state of rows.map(stateOf)) counts.set(state, (counts.get(state) ?? 0) + 1);
   return [...counts].map(([state, nodes]) => `${nodes} ${state}`).join(", ");
 }
 
@@ -23,7 +30,7 @@ function report(row) {
     row.version && `version ${row.version}`,
     row.restarts > 0 && count(row.restarts, "restart"),
     row.age_s === null ? "no report yet" : `reported ${duration(row.age_s)} ago`,
-    row.code,
+    row.code && `last state: ${row.state}`,
     row.error && `last error: ${row.error}`,
   ];
   return facts.filter(Boolean).join("; ");
@@ -52,11 +59,7 @@ function Rollout({ program, node }) {
       title={`Rollout of ${program.name}`}
       items={rows}
       row={(row) => (
-        <Row
-          title={[node(row.node_name), row.canary && " (canary)"]}
-          value={row.state}
-          bad={isFailing(row)}
-        >
+        <Row title={[node(row.node_name), roleOf(row)]} value={stateOf(row)} bad={isFailing(row)}>
           {report(row)}
           <Metrics metrics={row.metrics} />
         </Row>
