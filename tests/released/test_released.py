@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections.abc import Iterator
 from functools import partial
@@ -20,6 +21,7 @@ from meshd.cli import app as meshd
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
+from meshd.host.config import Config
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.features import NODE_FEATURES, V4
@@ -33,7 +35,7 @@ from tests.released import mixed_mesh
 from tests.released.__main__ import OWN_TOPOLOGY
 from tests.released.diary_program import add_to_diary, await_status
 from tests.released.python_names import frozen_names
-from tests.released.release_order import frozen_files
+from tests.released.release_order import FROZEN, frozen_files
 from tests.released.surface import surface
 
 RELEASES = [path.parent for path in frozen_files("surface.txt")]
@@ -207,6 +209,13 @@ def test_a_stored_resident_program_starts_its_proven_version(frozen: Path, tmp_p
         assert (summary["version"], node["version"], node["state"]) == (2, 1, "rolled-back")
     finally:
         command("down", home=home)
+
+
+def test_the_upgrade_guide_removes_every_setting_that_the_last_release_refuses() -> None:
+    last = (FROZEN / mixed_mesh.LATEST / "surface.txt").read_text(encoding="utf-8")
+    new = {name for name in Config.__struct_fields__ if not re.search(rf"toml \.{name}\b", last)}
+    guide = (mixed_mesh.ROOT / "docs/guide/upgrade.md").read_text(encoding="utf-8")
+    assert set(" ".join(re.findall(r"`meshd config unset ([^`]+)`", guide)).split()) == new
 
 
 def test_the_frozen_data_of_a_release_is_small(release: Path) -> None:

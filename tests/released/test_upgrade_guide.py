@@ -1,9 +1,13 @@
-"""The steps of docs/guide/upgrade.md take three working daemons to this commit and back."""
+"""The steps of docs/guide/upgrade.md take three working daemons to this commit and back.
+
+Jobs, a standing job, services, a resident program and large transfers run while each one moves.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,12 +23,20 @@ from meshd.client.standing import standing_path
 from tests.cli.conftest import WITHIN_S, meshd
 from tests.cli.ledger_program import LEDGER
 from tests.patience import HUNG_S, until
+from tests.released.diary_program import LOUD_DIARY, add_to_diary, await_status, deploy
+from tests.released.large_transfer import MARK_RUNS, RATE_MBPS, SIZE_BYTES, LargeTransfer
 from tests.released.mixed_mesh import LATEST, NO_TELEMETRY, RELEASES, ROOT, released_tree
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
-SHARDS = 4
-"""Number of shards in each job. It exceeds the number of nodes, so some shards are queued."""
+SLOTS = 3
+"""Number of slots of each node."""
+
+LONG_SHARDS = SLOTS - 1
+"""Number of shards in a job that lasts while all nodes move. They leave a slot for services."""
+
+SHARDS = 8
+"""Number of shards in the other jobs. It exceeds the free slots, so some shards are queued."""
 
 RECENT_JOBS = 4
 """Number of ended jobs that a daemon keeps in memory here, instead of a thousand."""
@@ -42,6 +54,16 @@ OLD_JOBS = [f"old-{number}" for number in range(2 * RECENT_JOBS)]
 
 ENTRIES = [f"entry-{number}" for number in range(20)]
 """Enough requests to make a service with guardians seal a batch of their ids."""
+
+NEW_FLAGS = ("--allow-takeover", "--announce-condition", "--throughput-bps=2Gb/s")
+"""The flags that the last release lacks. A machine that is upgraded with `meshd up` gets them."""
+
+NEW_SETTINGS = ("allow_takeover", "announce_condition", "throughput_bps")
+"""The settings in which a daemon saves those flags, and which a rollback must remove."""
+
+
+def shards_of(job: str) -> range:
+    return range(LONG_SHARDS if job.endswith("long") else SHARDS)
 
 
 class Machine:
@@ -75,9 +97,10 @@ class Machine:
         until(lambda: sum(bool(node["reachable"] and node["slots"]) for node in nodes()) == 3, 60)
 
     def submit(self, job: str, sink: Machine, script: str) -> None:
-        shards = [{"command": ["sh", "-c", f"{script}; echo {job} {n}"]} for n in range(SHARDS)]
+        shards = [{"command": ["sh", "-c", f"{script}; echo {job} {n}"]} for n in shards_of(job)]
         spec = {"name": job, "kind": "command", "shards": shards, "sink": sink.name}
-        Client(self.home).post("/v1/jobs", spec=spec | {"deadline_s": 3_600}, id=job)
+        patience = {"deadline_s": 3_600, "limits": {"wall_s": 3_600}}
+        Client(self.home).post("/v1/jobs", spec=spec | patience, id=job)
 
     def start_ledger(self, name: str, *options: str) -> None:
         """Start a ledger service whose region is the whole Earth."""
@@ -93,12 +116,12 @@ class Machine:
 def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     machines = [Machine(tmp_path, name) for name in "abc"]
     (tmp_path / "site").mkdir()
-    (tmp_path / "site/sitecustomize.py").write_text(NO_TELEMETRY + EARLY_ARCHIVING)
+    (tmp_path / "site/sitecustomize.py").write_text(NO_TELEMETRY + EARLY_ARCHIVING + MARK_RUNS)
     try:
         for number, machine in enumerate(machines, 1):
             machine.install(released_tree(LATEST))
             site = ("--constellation", "iridium", "--satellite", f"iridium-1-{number}")
-            work = ("--allow-command", "--slots=2")
+            work = ("--allow-command", f"--slots={SLOTS}", f"--emulate-rate-mbps={RATE_MBPS}")
             machine.run("up", "--detach", "--name", machine.name, *site, *work)
         for number, machine in enumerate(machines):
             address = Mesh(machines[number - 1].home).status()["addresses"][0]
@@ -109,6 +132,46 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
     finally:
         for machine in machines:
             meshd("down", home=machine.home)
+            shutil.rmtree(machine.home / "blobs", ignore_errors=True)  # They take gigabytes.
+
+
+def write_diary(sender: Machine, word: str) -> list[str]:
+    """Add a word to the diaries on `a` and `c`, which must agree, and return all of their words."""
+    mesh = Mesh(sender.home)
+    first, second = (add_to_diary(mesh, f"{word} ".encode(), on=node) for node in "ac")
+    assert first == second
+    return first.decode().split()
+
+
+def move(machines: list[Machine], number: int, tree: Path, job: str) -> None:
+    """Move a machine to a release in the middle of a large transfer, and check its bytes.
+
+    The first machine is the source of its transfer, and the others are sinks. The second machine
+    uses `meshd restart`. The pieces must travel in runs if both ends have this commit.
+    """
+    machine = machines[number]
+    source, sink = (machines[each] for each in ((0, 1), (2, 1), (0, 2))[number])
+    transfer = LargeTransfer(source.home, sink.home)
+    knows_runs = {each.installation.readlink() for each in (source, sink)} == {ROOT}
+    if tree != ROOT:
+        machine.run("config", "unset", *NEW_SETTINGS)
+    transfer.start()
+    transfer.await_progress(in_runs=knows_runs)
+    machine.submit(job, machines[number - 1], "sleep 1")
+    for camera in machines:
+        Mesh(camera.home).publish(f"raw/{job}", f"{job} {camera.name}".encode())
+    if number == 1:
+        machine.install(tree)
+        machine.run("restart")
+    else:
+        machine.run("down")
+        assert transfer.received_bytes < SIZE_BYTES
+        machine.install(tree)
+        machine.run("up", "--detach", *(NEW_FLAGS if tree == ROOT else ()))
+    machine.await_others()
+    if machine is sink:
+        transfer.resume()
+    transfer.check_bytes()
 
 
 def roll(
@@ -117,9 +180,9 @@ def roll(
     """Move each machine to a release while jobs run, and return the sink of each job.
 
     One job cannot end before the last machine has moved. Each machine also accepts a short job
-    just before its daemon stops, when every machine publishes a file for the standing job. The
-    second machine uses `meshd restart`. After each move, the service `plain` gets an entry, and so
-    does the service with guardians that `guarded` names.
+    just before its daemon stops, when every machine publishes a file for the standing job. After
+    each move, the service `plain` gets an entry, and so do the service with guardians that
+    `guarded` names and the resident program `diary`.
     """
     gate = machines[0].home.parent / label
     sinks = {f"{label}-long": machines[2]}
@@ -127,21 +190,12 @@ def roll(
     for number, machine in enumerate(machines):
         job = f"{label}-{machine.name}"
         sinks[job] = machines[number - 1]
-        machine.submit(job, sinks[job], "sleep 1")
-        for camera in machines:
-            Mesh(camera.home).publish(f"raw/{job}", f"{job} {camera.name}".encode())
-        if number == 1:
-            machine.install(tree)
-            machine.run("restart")
-        else:
-            machine.run("down")
-            machine.install(tree)
-            machine.run("up", "--detach")
-        machine.await_others()
+        move(machines, number, tree, job)
         machine.run("doctor")
         assert Mesh(machine.home).status()["version"] == version
         machines[0].append("plain", job)
         machine.append(guarded, job)
+        write_diary(machine, job)
     gate.touch()
     return sinks
 
@@ -157,7 +211,7 @@ def check_standing_results(home: Path, files: list[bytes]) -> None:
 def check_work(origin: Machine, sinks: dict[str, Machine]) -> None:
     """Check the results of the jobs and the standing job, and the state of the service."""
     for job, sink in sinks.items():
-        expected = "".join(f"{job} {n}\n" for n in range(SHARDS))
+        expected = "".join(f"{job} {n}\n" for n in shards_of(job))
         words = ("job", "result", job)
         until(lambda w=words, s=sink, e=expected: meshd(*w, home=s.home).out == e, 120)
     moves = [job for job in sinks if "long" not in job]
@@ -181,20 +235,69 @@ def check_old_jobs(machine: Machine) -> None:
         assert meshd("job", "result", job, home=machine.home).out == f"{job}\n"
 
 
-def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: list[Machine]):
+def versions_of(origin: Mesh) -> list[int]:
+    return [each["version"] for each in origin.resident_history("diary")]
+
+
+def await_states(origin: Mesh, state: str) -> None:
+    """Wait until all nodes of the diary have a state at an origin."""
+    until(lambda: {node["state"] for node in origin.resident("diary")["nodes"]} == {state}, 120)
+
+
+def update_and_take_over(former: Mesh, origin: Mesh) -> None:
+    """Give the diary a history at its first origin, take it over, and give it another."""
+    deploy(former.update_resident, "diary", LOUD_DIARY, canary=["a", "c"])
+    await_status(former, "diary", "running")
+    former.update_resident("diary", env={"BROKEN": "1"}, canary=["a", "c"])
+    await_states(former, "rolled-back")
+    assert versions_of(former) == [1, 2, 3]
+    deploy(origin.start_resident, "diary", on=["a", "c"], take_over=True)
+    await_status(origin, "diary", "running")
+    deploy(origin.update_resident, "diary", LOUD_DIARY, canary=["a", "c"], secrets={"KEY": "k" * 9})
+    await_status(origin, "diary", "running")
+    await_status(former, "diary", "taken-over")
+
+
+def check_origins_after_rollback(former: Mesh, origin: Mesh) -> None:
+    """Check that the last release obeys the diary's new origin, and not its former one."""
+    await_states(former, "stopped")
+    deploy(former.update_resident, "diary", env={"BROKEN": "1"}, canary=["a", "c"])
+    await_states(former, "resident-exists")
+    former.stop_resident("diary")
+    await_states(former, "stopped")
+    deploy(origin.update_resident, "diary", env={"NEW": "1"}, canary=["a", "c"])
+    await_status(origin, "diary", "running")
+
+
+def check_origins_after_second_upgrade(former: Mesh, origin: Mesh) -> None:
+    """Check that the history has outlasted the rollback, and that `rm` deletes nothing of it."""
+    assert versions_of(origin) == [1, 2, 3]
+    former.remove_resident("diary")
+    until(lambda: not former.residents(), WITHIN_S)
+    origin.revert_resident("diary", 2, canary=["a", "c"], secrets={"KEY": "k" * 9})
+    await_status(origin, "diary", "running")
+
+
+def test_running_work_survives_a_rolling_upgrade_and_a_rollback(machines: list[Machine]):
     a, b, c = machines
+    former, origin = Mesh(b.home), Mesh(c.home)
+    deploy(former.start_resident, "diary", on=["a", "c"])
     copy = Job(command=["sh", "-c", "sleep 1; cat"])
     Mesh(a.home).start_standing("copy", copy, "raw/*", list("abc"))
     a.start_ledger("plain")
     a.append("plain", "first")
     a.start_ledger("busy", "--guardians", "3")
     b.append("busy", "first")
+    await_status(former, "diary", "running")
     sinks = roll(machines, ROOT, installed_version(), "upgrade", "busy")
     check_work(a, sinks)
     for entry in ENTRIES:
         saved = c.append("busy", entry)
     assert saved == ["first", "upgrade-a", "upgrade-b", "upgrade-c", *ENTRIES]
+    pages = ["upgrade-a", "upgrade-b", "upgrade-c", "upgraded"]
+    assert write_diary(b, "upgraded") == pages
 
+    update_and_take_over(former, origin)
     archive_jobs(a)
     for name in ("stopped", "guarded"):
         a.start_ledger(name, "--guardians", "3")
@@ -206,6 +309,9 @@ def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: li
     entries = ["before", "rollback-a", "rollback-b", "rollback-c", "between"]
     assert b.append("guarded", "between") == entries
     assert b.append("busy", "resumed") == [*saved, "resumed"]
+    check_origins_after_rollback(former, origin)
+    pages += ["ROLLBACK-A", "ROLLBACK-B", "ROLLBACK-C", "between"]
+    assert write_diary(b, "between") == pages
 
     for machine in machines:
         machine.install(ROOT)
@@ -215,6 +321,8 @@ def test_jobs_and_services_survive_a_rolling_upgrade_and_a_rollback(machines: li
     assert c.append("busy", "after") == [*saved, "resumed", "after"]
     assert Mesh(a.home).service("stopped")["status"] == "stopped"
     check_old_jobs(a)
+    check_origins_after_second_upgrade(former, origin)
+    assert write_diary(b, "after") == [*pages, "AFTER"]
     for machine in machines:
         log = (machine.home / "daemon.log").read_text(encoding="utf-8")
         assert [word for word in ("Traceback", "bad-", "row-set-aside") if word in log] == []
