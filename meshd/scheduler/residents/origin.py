@@ -223,19 +223,18 @@ class ResidentOrigin:
                 self.orders.add((name, node), now)
 
     def send_orders(self, now: Instant) -> list[Effect]:
-        """Send the orders that are due. Each waits in custody for its contact."""
-        writes: dict[str, Persist] = {}
+        """Send the orders that are due, once the user's command is on disk.
+
+        Each then waits in custody for its contact.
+        """
         packets: list[Effect] = []
         for key in self.orders.due(now):
             name, node = key
             if self._trust.is_revoked(node) or self._context.directory.is_too_old(node):
                 self.orders.add(key, now + REFRESH_NS)
                 continue
-            rollout = self.rollouts[name]
-            if not self.orders.was_tried(key):  # This waits for the commit of the user's command.
-                writes[name] = rollout.persist()
-            packets += self.orders.send(key, [node], rollout.order_for(node), now)
-        return [*writes.values(), *packets]
+            packets += self.orders.send(key, [node], self.rollouts[name].order_for(node), now)
+        return [WRITE_BARRIER, *packets] if packets else []
 
     # --- reports ----------------------------------------------------------------------------------
 

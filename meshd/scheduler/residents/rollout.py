@@ -286,7 +286,10 @@ class Rollout:
             self.row.left_out = tuple(each for each in left_out if each != node)
 
     def _has_proven(self, node: NodeId) -> bool:
-        return node in self.nodes and self.state_of(node) == ResidentState.RUNNING
+        """Return whether a node runs the latest order. A restored one may run an older order."""
+        report = self.nodes[node].report if node in self.nodes else None
+        is_current = report is not None and report.stamp >= self.row.order.stamp
+        return is_current and self.state_of(node) == ResidentState.RUNNING
 
     def _on_forgotten_order(self, member: NodeRow, report: ResidentReport) -> None:
         """Handle a stamp that this node has issued before it lost its disk or was restored.

@@ -285,12 +285,16 @@ class StandingOrigin:
         return replace(order, spec=without_reservations(order.spec))
 
     def _send_orders(self, now: Instant) -> list[Effect]:
-        """Send the orders and stops that are due. Each waits in custody for its contact."""
+        """Send the orders and stops that are due. Each waits in custody for its contact.
+
+        They first wait for the commit of the user's command. A crash could otherwise make this
+        node forget a version that a member has, and give its number to another program.
+        """
         effects: list[Effect] = []
         for member in self.retries.due(now):
             order = self._order_for(self.jobs[member.row.job], member.row.node)
             effects += self.retries.send(member, [member.row.node], order, now)
-        return effects
+        return [WRITE_BARRIER, *effects] if effects else []
 
     # --- reports and results --------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.core import RequestMade
 from meshd.core.folder_owner import FolderOwner
 from meshd.core.residents import RemoveResident, StopResident
 from meshd.host.adapters.home_folder import resident_folder
@@ -153,6 +154,29 @@ def test_a_takeover_waits_for_a_full_disk_and_keeps_the_folder() -> None:
     fleet.world.sick_disk(host).remove("full")
     fleet.wait(120)
     assert (fleet.states("c"), fleet.row("b", "c").program) == ("b running 1", folder)
+
+
+def test_a_stop_that_is_not_stored_is_not_even_retransmitted() -> None:
+    fleet = running()
+    host = fleet.world.host("a")
+    fleet.world.sick_disk(host).add("hangs")
+    fleet.world.inject(host, RequestMade(1, StopResident("fire")))
+    fleet.wait(60)
+    assert fleet.row("b").goal == "run"
+    fleet.world.sick_disk(host).remove("hangs")
+    fleet.wait(60)
+    assert fleet.row("b").goal == "stop"
+
+
+def test_a_canary_that_forgets_its_takeover_proves_nothing_with_its_old_version() -> None:
+    fleet = running()
+    backup = fleet.backup("b")
+    fleet.update("second", "crash", canary="b")
+    take_over(fleet, "c")
+    fleet.world.kill("c")
+    fleet.reboot("b", backup)
+    fleet.wait(90)
+    assert fleet.states() == "b running 1, c held 1"
 
 
 def test_the_old_origin_can_take_back_one_node_and_leave_the_other() -> None:

@@ -433,6 +433,19 @@ def test_a_replacement_after_a_restore_wins_over_a_program_with_a_later_date() -
     assert job(world).row.order.issued_at > ahead.issued_at
 
 
+@pytest.mark.parametrize("fault", ["full", "hangs"])
+def test_a_replacement_that_is_not_stored_reaches_no_member(fault: str) -> None:
+    world = ordered()
+    until(world, 106)
+    world.sick_disk(world.host(GROUND)).add(fault)
+    order(world, NEW, replaces=True)
+    until(world, 110)
+    (duty,) = world.node(SATELLITE).standing_member.view()
+    assert duty.row.order.version == 1
+    world.sick_disk(world.host(GROUND)).remove(fault)
+    assert_runs(world, NEW, 2)
+
+
 def test_a_restore_alone_does_not_bring_back_the_program_of_the_backup() -> None:
     assert_runs(restored(NEW), NEW, 2)
 
