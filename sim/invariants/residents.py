@@ -20,7 +20,7 @@ from meshd.core import (
 )
 from meshd.core.residents import ResidentNodeView, ResidentView, StopResident
 from meshd.host.adapters.clock import STEP_MIN_NS
-from meshd.scheduler.residents.copy_rows import Version
+from meshd.scheduler.residents.copy_rows import COPY_ROW, Version
 from protocols.resident import ResidentState
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 from sim.engine.disk_loss import DiskLoss
@@ -111,6 +111,8 @@ class ResidentRollouts(Invariant):
         """The nodes at which a user has stopped a program, each with that program's name."""
         self._forgetful: set[NodeId] = set()
         """The nodes whose disks have been wiped or restored."""
+        self._lost_takeovers: set[tuple[NodeId, NodeId, str]] = set()
+        """The nodes that have forgotten a takeover, each with the old origin and the name."""
         self._kept_ns: Counter[tuple[NodeId, str, _Edition]] = Counter()
         """The time that runs had worked at orderly shutdowns, by node, program and version."""
         self._is_lost: Callable[[Iterable[Cid]], bool] = lambda cids: False
@@ -172,6 +174,8 @@ class ResidentRollouts(Invariant):
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._histories.pop(host.id, None)
         self._forgetful.add(host.id)
+        rows = (row for _, row in COPY_ROW.read(loss.rows.items()) if row.is_taken_over)
+        self._lost_takeovers.update((host.id, row.origin, row.name) for row in rows)
 
     def check_recovery(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
         self._is_lost = partial(waive_lost_files, simulator, self.reached)
@@ -187,7 +191,8 @@ class ResidentRollouts(Invariant):
                 is_held = not self._have_canaries_proven(order, living)
                 for node in (each for each in order.nodes if each.node in living):
                     own = copies.get((node.node, origin.id, order.name))
-                    if not self._is_excused(living[node.node], order, node, own):
+                    is_excused = self._is_excused(living[node.node], order, node, own)
+                    if not is_excused and not self._is_only_asked(origin, order, node.node):
                         waits = is_held and not node.is_canary
                         self._check_order(living[node.node], order, own, waits)
 
@@ -205,6 +210,13 @@ class ResidentRollouts(Invariant):
         rows = (each.row for each in host.running.residents.member.installed())
         has_new_origin = any(row.name == order.name and row.takeover for row in rows)
         return copy is None and has_new_origin and shown.state == "resident-exists"
+
+    def _is_only_asked(self, origin: Host, order: ResidentView, node: NodeId) -> bool:
+        """Return whether a node has forgotten a takeover of which its old origin still knows."""
+        if (node, origin.id, order.name) not in self._lost_takeovers:
+            return False
+        member = origin.running.residents.origin.rollouts[order.name].nodes[node]
+        return waive(self.reached, Waiver.LOST_RESIDENT, not member.chosen_at)
 
     def _check_copy(self, host: Host, copy: ResidentView, is_revoked: bool) -> None:
         """Check that a node's processes fit its state, and that it keeps no failing version."""
