@@ -48,6 +48,8 @@ class RecordMonotonicity(Invariant):
         """Authors whose disk was rolled back, and which may therefore reuse sequence numbers."""
         self._statements: dict[tuple[NodeId, int], bytes] = {}
         """The encoded statement that was sent under each (author, sequence number)."""
+        self._unreserved: dict[NodeId, int] = {}
+        """The highest number that each author has used beyond its reservation, on a sick disk."""
         self._is_signed = lru_cache(VERIFIED_MAX)(self.verifier)
 
     def after_event(self, host: Host, step: Step) -> None:
@@ -71,13 +73,20 @@ class RecordMonotonicity(Invariant):
                 continue
             has_lost_disk = "sequence" in host.waived
             number = said.sequence
-            reserved = number <= promised or self._is_excused(has_lost_disk)
+            if number > promised and host.running.is_sick:
+                self._unreserved[host.id] = max(number, self._unreserved.get(host.id, 0))
+            limit = max(promised, self._unreserved.get(host.id, 0))
+            reserved = number <= limit or self._is_excused(has_lost_disk)
             require(reserved, "a sequence number is reserved on disk before use", host.name, number)
             same = (
                 self._statements.setdefault((host.id, number), record.statement) == record.statement
             )
             same = same or self._is_excused(has_lost_disk)
             require(same, "no sequence number is used twice", host.name, number)
+
+    def on_killed(self, host: Host) -> None:
+        if self._unreserved.pop(host.id, 0) > int(host.rows.get(SEQUENCE_ROW.prefix, b"0")):
+            host.waived.add("sequence")
 
     def _is_excused(self, has_lost_disk: bool) -> bool:
         return waive(self.reached, Waiver.LOST_SEQUENCE, has_lost_disk)

@@ -81,7 +81,11 @@ class Waiver(StrEnum):
     LOST_PACKETS = "lost-packets"
     """A durable packet may vanish, because the only disk that held it was lost."""
     LOST_SEQUENCE = "lost-sequence"
-    """A gossip sequence number may be reused, because its author lost its disk."""
+    """A gossip sequence number may be reused.
+
+    The waiver applies only if its author lost its disk, or crashed after a sick disk had kept it
+    from reserving that number.
+    """
     UNKNOWN_CHARGE = "unknown-charge"
     """A node overestimates its charge, or work takes its battery below its floor.
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
+from meshd.network.gossip import gossip
 from protocols.errors import MeshError
 from protocols.features import COMMIT, COMMIT_S_MAX, commit_s_in
 from protocols.types import MINUTE, SECOND
 from sim import Simulation
+from sim.invariants.liveness import check_liveness
 from sim.scenario.actions import Submit
 from sim.world import WorldOptions, submit_job
 from tests.scheduler.services.service_groups import leader, pause_s, serve, turn
@@ -183,3 +187,29 @@ def test_a_service_on_slow_disks_takes_turns_and_survives_its_leader(commit_s):
 )
 def test_a_peer_cannot_announce_commits_of_any_duration(announced, believed_s):
     assert commit_s_in(("v10", COMMIT + announced)) == believed_s
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_sick_node_is_heard_after_it_has_used_its_reserved_sequence_numbers(monkeypatch, crashes):
+    monkeypatch.setattr(gossip, "SEQUENCE_BLOCK", 16)
+    world = triangle()
+    sick = world.host("a")
+    strike(world, "a", "full")
+    for _ in range(12):
+        world.kill("c")
+        world.run_for(10 * SECOND)
+        world.restart("c")
+        world.run_for(10 * SECOND)
+    assert sick.node.gossip.tables().own_sequence > int(sick.rows["sequence"])
+    if crashes:
+        world.kill("a")
+    mend(world, "a")
+    if crashes:
+        world.restart("a")
+    world.run_for(MINUTE)
+    assert ("sequence" in sick.waived) == crashes
+    submit(world, "b")
+    seconds_until_completed(world)
+    world.run_for(MINUTE)
+    check_liveness(world, world.recorder, Counter())
