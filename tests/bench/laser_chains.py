@@ -49,7 +49,8 @@ def laser_share(hops: int, memory_mb: int) -> float:
 
 def show(console: Console) -> None:
     """Print the share of the laser's rate with the default budget, and with a large one."""
-    table = Table(title="An input of 10 GB over lasers of 100 Gbit/s and 5 ms: share of their rate")
+    console.print("An input of 10 GB over lasers of 100 Gbit/s and 5 ms: share of their rate")
+    table = Table()
     for head in ("lasers", "with 64 MiB", "with 2 GiB"):
         table.add_column(head, justify="right")
     for hops in (1, 8):
