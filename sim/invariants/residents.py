@@ -162,6 +162,7 @@ class ResidentRollouts(Invariant):
         if is_proven:
             needed_ns = run.settings.healthy_after_s * SECOND * (1 - CLOCK_ERROR) - UNNOTICED_NS
             require(worked_ns >= needed_ns, TRUE_PROOF, host.name, run.run, worked_ns / SECOND)
+            history.proven.add(_edition_run(run))  # The state `fetching` would hide this.
             history.on_trial_since = None
         elif isinstance(step.event, Leaving):
             self._kept_ns[key] = worked_ns
