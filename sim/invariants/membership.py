@@ -30,6 +30,9 @@ LATELY_NS = 60 * SECOND
 OLD_NS = 30 * SECOND
 """Age after which a link that is up at both ends is assumed to be known to all nodes."""
 
+HANDSHAKE_NS = SECOND
+"""Time within which a peer that has refused a node closes its next link, even without a reason."""
+
 PLANNED = ("contact-ended", "disconnected")
 """The codes of orderly link closures, which are no evidence of a failure."""
 
@@ -49,6 +52,8 @@ class DetectorAccuracy(Invariant):
         """The open links of each node, each with its peer and the time at which it came up."""
         self._alone: dict[NodeId, tuple[Instant, Instant]] = {}
         """The first and last event of each node's latest period without any link."""
+        self._refused: set[tuple[NodeId, NodeId]] = set()
+        """The nodes whose latest link to a peer was refused, each with that peer."""
         self._stations: set[NodeId] = set()
         """The nodes that are ground stations in the contact plan, and so do not relay packets."""
         self._liars: set[NodeId] = set()
@@ -93,10 +98,18 @@ class DetectorAccuracy(Invariant):
 
     def _ended(self, host: Host, link: LinkId, code: str, now: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)
-        if ended is not None and not self._ends[host.id] and code != REFUSED:  # It carried no news.
-            self._alone[host.id] = (now, now)
-        if ended is not None and code not in PLANNED:
-            self.on_link_failed(host.id, ended[0], now)
+        if ended is None:
+            return
+        peer, since = ended
+        is_refused_again = (host.id, peer) in self._refused and now - since < HANDSHAKE_NS
+        if code == REFUSED or is_refused_again:  # The link has carried no news.
+            self._refused.add((host.id, peer))
+        else:
+            self._refused.discard((host.id, peer))
+            if not self._ends[host.id]:
+                self._alone[host.id] = (now, now)
+        if code not in PLANNED:
+            self.on_link_failed(host.id, peer, now)
 
     def _dial_failed(self, host: Host, peer: NodeId, step: Step) -> None:
         """Record a failed dial, unless it was only a try in the margin of a pass.

@@ -71,6 +71,7 @@ FINDINGS = {
     "notice-of-a-takeover-without-a-route": "A lost notice of a takeover is sent again.",
     "takeover-forgotten-by-both-sides": "An old origin sends no version to a node that it lost.",
     "proof-while-an-update-is-fetched": "A version is proven while its successor is on its way.",
+    "refusal-without-its-reason": "A revoked node hears no refutation over refused links.",
     "taken-over-node-loses-its-disk": "An old origin remembers a takeover that the node forgets.",
     "retry-removed-before-a-restore": "A restored job may use a removed retry's number again.",
     "learner-of-a-restarted-leader": "A guardian that was never admitted is no part of a majority.",
