@@ -292,7 +292,8 @@ def test_seeds_are_run_twice_and_their_failures_shrunk(tmp_path: Path, workers: 
     said = run_pytest(tmp_path, {**CONFTEST, "test_mine.py": OPENING + SEEDS}, *options)
     assert "2 failed, 5 passed in" in said, said
     assert "not deterministic: two runs with --mesh-driver heap --mesh-seed 4 differ" in said
-    assert re.search(r"--mesh-seed 5; .*\nrandom faults of mesh 1:\n +mesh.do.*'cut'", said), said
+    drawing = r"--mesh-seed 5; .*\nto draw the run with this failure:\n.*meshsim plot .*\n"
+    assert re.search(drawing + r"random faults of mesh 1:\n +mesh.do.*'cut'", said), said
     fewest = said.partition("fewest faults")[2]
     assert "fails in the same way with 2 of its" in fewest, said
     assert re.search(r"of a copy of mesh 1:\n +mesh.do.*'kill'", fewest), said
