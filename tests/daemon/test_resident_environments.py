@@ -60,6 +60,18 @@ async def reaches(daemon, state, version, name="fire"):
     await until(has_reached)
 
 
+async def starts_proving(daemon, version, name="fire"):
+    """Wait for the process of a version, whose state is `proving` even while it is prepared."""
+
+    def has_started():
+        copy = daemon.node.residents.member.copies[daemon.identity.node_id, name]
+        process = copy.supervisor.process
+        return process and process.version.number == version and process.started_at is not None
+
+    await reaches(daemon, "proving", version, name)
+    await until(has_started)
+
+
 async def remove(daemon, name):
     await daemon.api.residents.stop(name, StopResidentRequest())
     await daemon.api.residents.remove(name, EndResidentRequest())
@@ -91,6 +103,7 @@ async def test_only_the_environments_of_dropped_versions_are_deleted(group, monk
     await until(lambda: list(installed(daemon)) == ["2.0"])
     shared = installed(daemon)
     await order(group, daemon, "2.0", "smoke", healthy_after_s=600)
+    await starts_proving(daemon, 1, "smoke")
     await daemon.api.residents.stop("smoke", StopResidentRequest())
     await reaches(daemon, "stopped", 1, "smoke")
     await remove(daemon, "fire")
@@ -106,13 +119,15 @@ async def test_a_start_deletes_what_a_crash_has_left_but_not_what_is_proven(grou
     daemon = await group.up("a", CONFIG)
     with pytest.MonkeyPatch.context() as monkeypatch:
         monkeypatch.setattr(EnvironmentCache, "delete_dropped", never)
-        for number, healthy_after_s in ((1, 0), (2, 0), (3, 600)):
-            options = {"healthy_after_s": healthy_after_s, "updates": number > 1}
-            await order(group, daemon, f"{number}.0", **options)
-            await reaches(daemon, "proving" if healthy_after_s else "running", number)
+        for number in (1, 2):
+            await order(group, daemon, f"{number}.0", updates=number > 1)
+            await reaches(daemon, "running", number)
+        await order(group, daemon, "3.0", healthy_after_s=600, updates=True)
+        await starts_proving(daemon, 3)
         kept = installed(daemon)
+        assert sorted(kept) == ["1.0", "2.0", "3.0"]
         del kept["1.0"]
         await group.kill("a")
     daemon = await group.up("a", CONFIG)
-    await reaches(daemon, "proving", 3)
+    await starts_proving(daemon, 3)
     await until(lambda: installed(daemon) == kept)

@@ -19,7 +19,10 @@ def make_wheel(
     tag: str = "py3-none-any",
     executable: Collection[str] = (),
 ) -> Path:
-    """Write a wheel. By default it has one module, which knows its version and tag."""
+    """Write a wheel. By default it has one module, which knows its version and tag.
+
+    Its members have a fixed date, so that the same arguments always give the same content id.
+    """
     info = f"{name}-{version}.dist-info"
     metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
     metadata += f"Requires-Python: {python}\n"
@@ -35,7 +38,7 @@ def make_wheel(
     path = folder / f"{name}-{version}-{tag}.whl"
     with zipfile.ZipFile(path, "w") as wheel:
         for member, content in members.items():
-            wheel.writestr(member, content)
+            wheel.writestr(zipfile.ZipInfo(member), content)
             if member in executable:
                 wheel.getinfo(member).external_attr = 0o100755 << 16
     return path
