@@ -309,6 +309,10 @@ class JobRemovals:
         return effects
 
     def wake(self, now: Instant) -> list[Effect]:
+        """Send the removals that are due, once they are on disk.
+
+        After a crash, this node could otherwise list a job whose results the sink has deleted.
+        """
         effects: list[Effect] = []
         for node in self.retries.due(now):
             since = self._router.steady.read(now) - REMOVAL_NS
@@ -317,7 +321,7 @@ class JobRemovals:
             )
             if node in self._pending:
                 effects += self._send(node, now)
-        return effects
+        return [WRITE_BARRIER, *effects] if effects else []
 
     def _send(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a node its oldest removals."""

@@ -318,6 +318,21 @@ def test_a_removal_reaches_a_sink_that_returns_after_its_sender_has_restarted() 
     assert traces_of(world, job) == []
 
 
+@pytest.mark.parametrize("fault", ["full", "hangs"])
+def test_a_removal_that_is_not_stored_deletes_nothing_at_the_sink(fault: str) -> None:
+    world = ring("ab")
+    job = submit(world, "a", "b")
+    world.run_for(MINUTE)
+    traces = traces_of(world, job)
+    world.sick_disk(world.host("a")).add(fault)
+    world.inject(world.host("a"), JobForgotten(job, everywhere=True))
+    world.run_for(MINUTE)
+    assert traces_of(world, job) == traces
+    world.sick_disk(world.host("a")).remove(fault)
+    world.run_for(MINUTE)
+    assert traces_of(world, job) == []
+
+
 def test_a_running_job_is_not_removed() -> None:
     world = ring("ab")
     job = submit(world, "b")
