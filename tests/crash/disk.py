@@ -4,6 +4,7 @@ After a **kill**, every earlier operation is visible. After a **power loss**, sy
 and each unsynced write is kept, lost, or torn at a 512-byte sector boundary. Creations, renames and
 deletions survive independently of each other. A directory entry is durable once its folder has been
 synced or, as on journalling file systems, once a newly created file has itself been synced.
+That also settles the deletion of an earlier file with the same name, which had to come first.
 """
 
 from __future__ import annotations
@@ -106,10 +107,9 @@ class Disk:
             for operation in file.unsafe:
                 _apply(file.safe, operation)
             file.unsafe = []
+        is_new = any(target is file and each.what == "c" for each, target in self._names)
         for operation, target in self._names:
-            if (file is None and _inside(path, operation)) or (
-                target is file and operation.what == "c"
-            ):
+            if (file is None and _inside(path, operation)) or (is_new and operation.path == path):
                 _rename(self._safe, operation, target)
             else:
                 pending.append((operation, target))

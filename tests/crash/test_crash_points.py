@@ -86,7 +86,9 @@ def faults_of(home: Path, acknowledged: list[str]) -> list[str]:
     check = sqlite3.connect(home / "store.db").execute("PRAGMA integrity_check").fetchone()
     faults = [] if check == ("ok",) else [f"integrity: {check}"]
     blobs = BlobStore(home / "blobs", bytes_max=BLOBS_BYTES_MAX)
-    faults += [f"{cid} is damaged" for cid in blobs.cids() if cids.cid_of(blobs.get(cid)) != cid]
+    for cid in blobs.cids():
+        if (data := blobs.get(cid)) is None or cids.cid_of(data) != cid:
+            faults.append(f"{cid} is damaged")
     dropped = {line.split()[1] for line in acknowledged if line.startswith("drop")}
     last = Counter(line.split()[1].split("/")[0] for line in acknowledged if line.startswith("row"))
     if not is_whole(home / "book", acknowledged):
