@@ -76,7 +76,8 @@ async def test_a_map_keeps_its_results_through_an_outage_of_a_workers_satellite(
         with mesh.executor(2, nodes=[east, west]) as pool:
             assert {worker.node for worker in pool.wait_for_workers(2, HUNG_S)} == {east, west}
             squares = pool.map(square, range(200), timeout=5 * HUNG_S)
-            fleet.shared.laboratory.cut_off(fleet.daemons[west].context.me)
+            cut_off = fleet.shared.laboratory.cut_off
+            trio.from_thread.run_sync(cut_off, fleet.daemons[west].context.me)
             results = list(squares)
             assert [worker.node for worker in pool.workers] == [east]
             return results

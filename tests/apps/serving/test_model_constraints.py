@@ -122,8 +122,8 @@ RING: dict[str, Any] = {
 def test_only_in_region_unloads_the_model_while_no_satellite_is_there(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    timeline = (ServeModel(source="Origin", over=("Place",), at="10s"),)
-    constrain(monkeypatch, radius_km=667.0, only_in_region=True)
+    timeline = (ServeModel(source="Origin", over=("Place",), radius_km=667.0, at="10s"),)
+    constrain(monkeypatch, only_in_region=True)
     _, hosts = simulate(timeline, 45, hosts_of, **RING)
     assert len(hosts[15]) == 1 and hosts[-1] == []
 

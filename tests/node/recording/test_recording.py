@@ -44,6 +44,8 @@ from meshd.node.recording.plans import decode_plan, encode_plan
 from meshd.node.recording.stream import frame_entry
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
+from protocols.bounds import Cid_
+from protocols.cid import cid_of
 from protocols.errors import InputError
 from protocols.files import OutputFile, PublishedFile
 from protocols.record import Beacon, BookedRun, Presence, Statement, TokenRevocation, sign
@@ -61,12 +63,27 @@ HEADER = RecordingHeader(
 TEXT = st.text(string.ascii_letters + "é→", min_size=1, max_size=40)
 """A Hypothesis strategy for short strings that include non-ASCII characters."""
 
+PLAIN = {
+    str: TEXT,
+    Cid_: st.binary(max_size=8).map(cid_of),
+    bytes: st.binary(max_size=60),
+    int: st.integers(1, 60),
+    bool: st.booleans(),
+    float: st.floats(0.5, 900.0),
+    type(None): st.none(),
+    dict[str, str]: st.dictionaries(TEXT, TEXT, max_size=3),
+    dict[str, str | int | float]: st.dictionaries(TEXT, TEXT | st.integers(1, 60), max_size=3),
+}
+"""The strategies for the types whose parts need no strategies of their own."""
+
 
 @cache  # hypothesis checks each new strategy
 def values(kind: Any) -> st.SearchStrategy[Any]:
     """Return a Hypothesis strategy for a field type, with values that fit the message limits."""
     if isinstance(kind, NewType):
         return values(kind.__supertype__)
+    if kind in PLAIN:
+        return PLAIN[kind]
     origin = typing.get_origin(kind)
     args = get_args(kind)
     if origin is typing.Annotated:
@@ -84,18 +101,6 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
         return st.lists(values(args[0]), max_size=3).map(tuple)
     if origin is tuple:
         return st.tuples(*map(values, args))
-    plain = {
-        str: TEXT,
-        bytes: st.binary(max_size=60),
-        int: st.integers(1, 60),
-        bool: st.booleans(),
-        float: st.floats(0.5, 900.0),
-        type(None): st.none(),
-        dict[str, str]: st.dictionaries(TEXT, TEXT, max_size=3),
-        dict[str, str | int | float]: st.dictionaries(TEXT, TEXT | st.integers(1, 60), max_size=3),
-    }
-    if kind in plain:
-        return plain[kind]
     if isinstance(kind, type) and issubclass(kind, Enum):
         return st.sampled_from(kind)
     if kind in (Sketch, OutputFile, PublishedFile, BookedRun, ListedVersion, TokenRevocation):
