@@ -72,6 +72,7 @@ EXPECTED_CODES = (
     *REFUSALS,
     *("daemon-gone", "daemon-unreachable", "withdrawn", "outcome-unknown", "reset"),
     *("still-running", "still-completed"),
+    "results-evicted",  # `check_history` demands the results of any sink that has kept its disk.
 )
 """The errors that faults explain. A request for a job or letter must not fail with another."""
 
