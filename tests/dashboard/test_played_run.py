@@ -56,7 +56,8 @@ def test_a_run_is_played_with_its_faults(browser: Browser, ring: Path) -> None:
         click(page, "cut")
         find(page, "a to c")
         # The ping at the instant of the cut waits until the nodes have noticed it.
-        why.to_contain_text(re.compile(r"20.0ms round trip.*2.0 s measured.*is no other path"))
+        detour = r"20.0ms round trip.*2\.0 s measured.*There is no other path"
+        why.to_contain_text(re.compile(detour))
         expect(page.locator("#facts")).to_contain_text("2 links · 1 failed")
         page.keyboard.press("3")
         why.to_contain_text(re.compile(r"10.0ms round trip.*10.00 ms longer"))
