@@ -6,8 +6,6 @@ import pytest
 
 from meshd.cli.resident_report import print_listing, print_logs, print_rollout, print_summary
 from meshd.client import Mesh
-from meshd.core import SkyRulesChanged
-from protocols.features import V10
 from sim import Simulation
 from tests.cli.conftest import WITHIN_S, CommandRun, Homes, meshd, up
 from tests.cli.openapi_responses import check
@@ -116,19 +114,6 @@ def test_every_report_explains_a_rejected_update(options, capsys) -> None:
     assert "s-1: will not get version 2" in text
     errors = [line for line in text.splitlines() if "s-2: last error" in line]
     assert ["no such band" in line for line in errors] == [True] * 3
-
-
-def test_show_names_a_node_whose_release_has_no_metrics(options, capsys) -> None:
-    with Simulation(STAR, allow_commands=True) as mesh:
-        mesh.run_for("20s")
-        world = mesh._run.mesh.world
-        features = tuple(name for name in world.node("s-2").config.features if name != V10)
-        world.inject(world.host("s-2"), SkyRulesChanged(features, ()))
-        ground = mesh.client("ground")
-        ground.start_resident("fire", "fire:watch", on="s-*", **options)
-        mesh.run_for("30s")
-        print_summary(ground.resident("fire"))
-    assert "\ns-2: its release is too old for metrics" in capsys.readouterr().out
 
 
 def test_a_canary_whose_old_version_fails_too_has_still_rejected_the_update(options, capsys):

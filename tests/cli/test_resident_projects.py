@@ -163,23 +163,21 @@ def test_arguments_override_keys_and_variables_merge(tmp_path, monkeypatch):
     assert secrets == {"K": "from the environment", "L": "given"}
 
 
-def test_a_dry_run_uploads_nothing_and_an_old_node_is_warned_of(tmp_path, monkeypatch):
+def test_a_dry_run_uploads_nothing(tmp_path, monkeypatch):
     make_project(tmp_path, PROGRAM + 'on = "s-*"\nlibrary = "asyncio"')
     (tmp_path / "src" / "ships" / "onboard.py").write_text("async def main(client): ...")
     bodies = []
 
     def post(_client, _path, **body):
         bodies.append(body)
-        nodes = [{"node_name": "s-1", "outdated": True}, {"node_name": "s-2", "outdated": False}]
-        return {"nodes": nodes, "warnings": []}
+        return {"nodes": [], "warnings": []}
 
     monkeypatch.setattr(Client, "post", post)
-    answer = Mesh(tmp_path).start_resident("ships", project=tmp_path, dry_run=True)
+    Mesh(tmp_path).start_resident("ships", project=tmp_path, dry_run=True)
     (body,) = bodies
     assert body["dry_run"]
     assert 200_000 in body["blob_sizes"].values()
     assert body["spec"]["env"]["MESHD_LIBRARY"] == "asyncio"
-    assert answer["warnings"] == ["release 0.9.0 ignores 'library', which may affect s-1"]
 
 
 @pytest.mark.long

@@ -17,6 +17,7 @@ def top(nodes: list[dict[str, Any]], residents: list[dict[str, Any]]) -> list[st
 
 def copy(name: str, state: str, **fields: Any) -> dict[str, Any]:
     usual = {"code": "", "version": 1, "age_s": 5, "canary": False, "restarts": 0, "error": ""}
+    usual["left_out"] = False
     return usual | {"node_name": name, "state": state, "sandbox": "", "problems": [], **fields}
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-OUTER_PAGES = ("README.md", "CONTRIBUTING.md", ".github/SECURITY.md")
+OUTER_PAGES = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", ".github/SECURITY.md")
 """The pages outside `docs`. They are named, because a reader may keep notes in the checkout."""
 PAGES = sorted([*(ROOT / name for name in OUTER_PAGES), *(ROOT / "docs").rglob("*.md")])
 REASONS = (

@@ -28,7 +28,7 @@ def test_it_relays_and_receives_letters_but_gets_no_work(tmp_path: Path) -> None
         until(lambda: all(working(mesh, name) == 3 for name in mesh.facts), WITHIN_S)
         near = mesh["near"]
 
-        for command, words in (("nodes", "must be upgraded"), ("doctor", "older than 0.9.0")):
+        for command, words in (("nodes", "must be upgraded"), ("doctor", "older than 0.10.0")):
             lines = meshd(command, home=tmp_path / "near").out.splitlines()
             (line,) = (each for each in lines if words in each)
             assert "old" in line.replace(";", " ").split()

@@ -25,7 +25,8 @@ PURE = tuple(
     for module in contract["source_modules"]
 )
 TOP_LEVEL = {
-    *(".ci", ".github", ".gitignore", "CONTRIBUTING.md", "LICENSE", "Makefile", "README.md"),
+    *(".ci", ".github", ".gitignore", "LICENSE", "Makefile"),
+    *("CHANGELOG.md", "CONTRIBUTING.md", "README.md"),
     *("docs", "install.lock", "meshd", "protocols", "pyproject.toml", "requirements.lock"),
     *("sim", "tests"),
 }

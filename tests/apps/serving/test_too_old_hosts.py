@@ -14,7 +14,7 @@ from meshd.core import SkyRulesChanged
 from meshd.examples import DIGITS
 from meshd.node.requests.job_admission import check_candidates
 from protocols.errors import MeshError
-from protocols.features import OLDEST_PEER, V10
+from protocols.features import OLDEST_PEER
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import NodeId
 from tests.apps.serving.serving_daemons import serve, star
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.long
 
 async def downgrade(daemon, observer) -> None:
     """Let a daemon advertise an old release, and wait until another has learned of it."""
-    features = tuple(name for name in daemon.node.config.features if name not in (OLDEST_PEER, V10))
+    features = tuple(name for name in daemon.node.config.features if name != OLDEST_PEER)
     daemon.context.driver.post(SkyRulesChanged(features, ()))
     await until(lambda: observer.node.router.directory.is_too_old(daemon.context.me))
 

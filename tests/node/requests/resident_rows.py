@@ -177,8 +177,8 @@ async def exec_beside_a_resident_that_is_being_removed(mesh):
     return await exec_on(mesh, "b")
 
 
-@row("no-candidates", "which has no exec")
-async def exec_on_a_node_of_the_previous_release(mesh):
+@row("no-candidates", "older than 0.10.0; upgrade it")
+async def exec_on_a_node_that_is_too_old(mesh):
     done(await start(mesh))
-    mesh.patch(Directory, "supports", lambda *_: False)
+    mesh.patch(Directory, "is_too_old", lambda *_: True)
     return await exec_on(mesh, "a")

@@ -94,12 +94,12 @@ def test_a_command_is_one_plain_shard_on_one_node(change) -> None:
     assert any(beside_faults(replace(COMMAND, **change)))
 
 
-def test_a_node_of_the_previous_release_is_refused_by_name() -> None:
+def test_a_node_that_is_too_old_is_refused_by_name() -> None:
     fleet = running()
     host = fleet.world.host("b")
     features = tuple(name for name in host.config.features if name != V10)
     host.config = with_fields(host.config, features=features)
     fleet.reboot("b")
     fleet.wait(60)
-    with pytest.raises(MeshError, match=r"b runs a release of meshd older than 0\.10\.0"):
+    with pytest.raises(MeshError, match=r"b runs a release older than 0\.10\.0"):
         fleet.ask(JobSubmission("mend", command_for(fleet)))

@@ -9,7 +9,7 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from meshd.core import ResidentLogged, SkyRulesChanged
+from meshd.core import ResidentLogged
 from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.scheduler.residents import member, supervisor
 from meshd.scheduler.residents.history import MASKED_ROW
@@ -20,7 +20,6 @@ from meshd.scheduler.residents.secrets import (
     remember,
     split_unfinished,
 )
-from protocols.features import V10
 from protocols.jobspec import JobSpec, ResidentSpec, ShardSpec
 from protocols.resident import LOG_CHARS_MAX
 from sim.engine.modelled_residents import resident_command
@@ -116,15 +115,6 @@ def test_a_value_that_becomes_secret_leaves_the_report_of_a_silent_node() -> Non
     fleet.world.kill("b")
     order_secret(fleet, KEY)
     assert fleet.shown()["b"].log == "***\n"
-
-
-def test_a_node_that_does_not_mask_is_named_in_a_warning() -> None:
-    fleet = running()
-    features = tuple(name for name in fleet.world.node("b").config.features if name != V10)
-    fleet.world.inject(fleet.world.host("b"), SkyRulesChanged(features, ()))
-    fleet.wait(10)
-    (warning,) = order_secret(fleet, KEY)
-    assert "0.9.0 does not mask" in warning and warning.endswith(": b")
 
 
 def test_the_reason_for_a_rollback_lasts_as_long_as_the_rollback(release) -> None:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace as with_fields
-
 import pytest
-from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshd.core import RequestMade
@@ -17,7 +14,6 @@ from meshd.scheduler.residents import member
 from meshd.scheduler.residents.copy_rows import COPY_ROW, CopyRow, reattach_folders
 from meshd.scheduler.residents.takeovers import Namesakes
 from protocols.errors import MeshError
-from protocols.features import V10
 from protocols.resident import ResidentOrder
 from protocols.types import SECOND, NodeId
 from tests.scheduler.residents.resident_fleet import Fleet, running
@@ -246,24 +242,3 @@ def test_a_folders_owner_file_follows_a_takeover_but_not_an_update(tmp_path) -> 
     for owner, expected in ((first, first), (replace(first, stamp=15), first), (taken, taken)):
         record_owner(tmp_path, owner)
         assert list(folder_owners(tmp_path).values()) == [expected]
-
-
-def test_a_node_of_the_previous_release_is_named_as_too_old(monkeypatch) -> None:
-    fleet = running()
-    host = fleet.world.host("b")
-    features = tuple(name for name in host.config.features if name != V10)
-    host.config = with_fields(host.config, features=features)
-    fleet.reboot("b")
-    fleet.wait(60)
-    member = fleet.world.node("b").residents.member
-    on_order = member.on_order
-
-    def without_new_fields(origin, order, now):
-        fields = msgpack.decode(msgpack.encode(order))[:6]
-        return on_order(origin, msgpack.decode(msgpack.encode(fields), type=ResidentOrder), now)
-
-    monkeypatch.setattr(member, "on_order", without_new_fields)
-    assert take_out(fleet, "b") == ("too old to be taken out, so fire keeps running there: b",)
-    assert fleet.states() == "b stopping 1, c running 1"
-    assert "too old for a takeover" in fleet.start(at="c", on="b", takes_over=True)[0]
-    assert fleet.states("c") == "b resident-exists 0"
