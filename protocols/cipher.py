@@ -18,7 +18,7 @@ KEY_LABEL = b"meshd/payload/1\n"
 """The label with which encryption keys are derived, which separates them from the MAC's keys."""
 
 ENCRYPTION_REQUIRED = "encryption-required"
-"""Error code of a payload that would have been plain text at a node that requires encryption."""
+"""Error code of a payload that would have been plain text, because one end cannot encrypt."""
 
 NONCE_BYTES = MAC_BYTES - 1
 """Length of a packet's random nonce. A `mac` of this length marks the packet as encrypted."""

@@ -79,8 +79,6 @@ SETTINGS: dict[str, Any] = {
     "every accelerator that works on this machine.",
     "allow_command": "Allow jobs to run arbitrary programs on this node, as your user and within "
     "--sandbox. Default: not allowed.",
-    "allow_takeover": "Allow any node to take over the resident programs here, with their folders, "
-    "if this node has no operator. Default: not allowed.",
     "python": "Path of a Python to offer to executors and scripts. Can be repeated. Default: only "
     "the daemon's own Python and those on its PATH.",
     "environments_max_mb": "Disk space for the cached Python environments and unpacked images of "
@@ -94,8 +92,6 @@ SETTINGS: dict[str, Any] = {
     "repeated. Default: open mode, which trusts every node.",
     "certificate": "Certificate file of this node, from `meshd operator sign`. Default: node.cert "
     "in the home folder.",
-    "require_encryption": "Refuse to exchange payloads with nodes that cannot encrypt them end to "
-    "end (release 0.3.0 and earlier). Such nodes still relay. Default: off.",
     "bootstrap": "Address of a node to dial whenever this one has no link, in order to join the "
     "mesh. Can be repeated.",
     "emulate_light": "Delay the traffic on each link by its predicted light travel time, for "

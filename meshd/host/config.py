@@ -75,6 +75,9 @@ RIVALS = {
 }
 """Mutually exclusive settings. A flag or variable for one overrides the other in config.toml."""
 
+RETIRED = ("allow_takeover", "require_encryption")
+"""Settings that earlier releases have saved in config.toml, and that now always hold."""
+
 PASS_TOLERANCE_MAX_NS = 5 * MINUTE
 """Largest accepted value of the setting `pass_tolerance`."""
 
@@ -191,10 +194,6 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether to run shards of kind `command`, which can execute any program as the daemon's user,
     within the limits of `sandbox`.
     """
-    allow_takeover: bool = False
-    """Whether any node may take over the resident programs here, with their folders. It matters
-    only without a certificate, since the nodes of one operator always may, and others never.
-    """
     python: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
     """Paths of Python interpreters to offer to jobs, besides the daemon's own and those on its
     PATH. Each takes the place of those with the same minor version.
@@ -217,10 +216,6 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     certificate: Text = ""
     """Path of this node's certificate. Defaults to `node.cert` in the daemon's home."""
-    require_encryption: bool = False
-    """Whether to refuse payloads to and from nodes that cannot encrypt them end to end, which are
-    those of release 0.3.0 and earlier. Such nodes still serve as relays.
-    """
     bootstrap: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
     """Addresses of nodes to dial whenever this node has no links."""
     emulate_light: bool = False
@@ -397,7 +392,7 @@ def _layers(
     environment = _from_environment(environ)
     given = {key: value for key, value in flags.items() if value is not None}
     above = environment | given
-    replaced = {*above, *(rival for key, rival in RIVALS.items() if above.get(key))}
+    replaced = {*RETIRED, *above, *(rival for key, rival in RIVALS.items() if above.get(key))}
     document = _read_file(home)
     file = {key: value for key, value in document.data.items() if key not in replaced}
     _convert(replace(document, data=file))

@@ -178,7 +178,6 @@ class LocalMesh:
                 **(self.layout.clock.flags() if self.layout.clock else {}),
                 "name": daemon.name,
                 "allow_command": True,
-                "allow_takeover": True,
                 "listen": ["127.0.0.1:0"],
             }
         if flags:

@@ -114,7 +114,6 @@ from protocols.features import (
     MODEL,
     NODE_FEATURES,
     SICK,
-    V4,
     NodeMemory,
     can_decrypt,
 )
@@ -204,8 +203,6 @@ class NodeConfig:
     """Whether a node in a lattice starts roll calls. A simulator that models them says False."""
     placement: UserFunction | None = None
     """The user's rule for placing the shards of this node's jobs, or None for the built-in one."""
-    require_encryption: bool = False
-    """Whether the node refuses to send or accept payloads that relays could read."""
     pass_tolerance_ns: Duration = PASS_TOLERANCE_NS
     """Time before and after a predicted pass in which the node dials and uses its link."""
     store_bytes: int = 0
@@ -314,7 +311,9 @@ class Node:
         self.renewals = CertificateRenewals(context, self.trust)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
-        encryption = self._new_encryption(authenticator, cipher)
+        encryption = Encryption(
+            self.router, authenticator, cipher if can_decrypt(config.features) else None
+        )
         self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, _peek_seed(rng))
         self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(self.router))
         self.blobs = Blobs(context)
@@ -472,14 +471,6 @@ class Node:
             config.instance,
             config.pass_tolerance_ns,
         )
-
-    def _new_encryption(self, authenticator: Authenticator, cipher: Cipher | None) -> Encryption:
-        """Create the policy of encryption, and tell placement which nodes it rules out."""
-        config = self.config
-        if config.require_encryption:
-            self.router.required_features = frozenset([V4])
-        cipher = cipher if can_decrypt(config.features) else None
-        return Encryption(self.router, authenticator, cipher, is_required=config.require_encryption)
 
     def _new_router(self, keys: SourceKeys, rng: Random) -> tuple[Router, RollCalls | None]:
         """Create the router, and the roll calls that a node needs if it cannot know all others."""

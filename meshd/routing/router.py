@@ -147,8 +147,6 @@ class Router(ABC):
         self._me = me
         self.pace = pace
         """Stretches this node's waits for software."""
-        self.required_features: frozenset[str] = frozenset()
-        """The features that a node needs before this one exchanges payloads with it."""
         self._vacated_sites: set[str] = set()
         """The names of the plan's sites whose nodes have been revoked or forgotten."""
         self.plan: ContactPlan | None = None

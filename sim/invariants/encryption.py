@@ -1,24 +1,14 @@
-"""The invariant of end-to-end encryption: no relay can read what two encrypting nodes exchange."""
+"""The invariant of end-to-end encryption: no relay can read what a node sends."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-
-import msgspec
-
 import protocols
-from meshd.core import Started
-from meshd.core.roster import decode_entry
 from protocols.cipher import decrypt_packet, is_encrypted
-from protocols.errors import ProtocolError
-from protocols.features import V4, can_decrypt
+from protocols.features import can_decrypt
 from protocols.forward import Packet
-from protocols.gossip import Records
-from protocols.record import Presence, Record
-from protocols.types import NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
-from sim.invariants.tags import PACKET_TAGS, RECORDS_TAG
+from sim.invariants.tags import PACKET_TAGS
 
 PUBLIC_PORTS = ("report", "lattice.zone")
 """The ports whose payloads the manual allows in plain text: loss reports and zones' loads."""
@@ -26,44 +16,20 @@ PUBLIC_PORTS = ("report", "lattice.zone")
 TELLING_BYTES = 8
 """Length from which a plain text is too long to occur in its ciphertext by chance."""
 
-_ENCODED_FEATURE = msgspec.msgpack.encode(V4)
-"""The bytes that occur in the presence of every node that decrypts."""
-
 
 class PayloadSecrecy(Invariant):
-    """Checks that a node which can encrypt sends no private payload that a relay could read.
+    """Checks that a node which can encrypt sends no private payload that a relay could read."""
 
-    The only exception is a destination that has at some time signed a presence without encryption.
-    """
-
-    triggers = (Started, RECORDS_TAG, *PACKET_TAGS)
-
-    def __post_init__(self) -> None:
-        self._unencrypted: set[NodeId] = set()
-        """The nodes that have not always advertised encryption."""
+    triggers = PACKET_TAGS
 
     def after_event(self, host: Host, step: Step) -> None:
         if host.cipher is None or not can_decrypt(host.config.features):
-            self._unencrypted.add(host.id)
             return
-        if isinstance(step.message, Records):
-            for record in step.message.records:
-                self._note_presence(record)
         for _, packet in step.sent:
             if isinstance(packet, Packet) and len(packet.hops) == 1:
                 self._check_sent(host, packet)
 
-    def _note_presence(self, record: Record) -> None:
-        """Exempt the author of a presence without encryption, which a faulty node may sign."""
-        if _ENCODED_FEATURE not in record.statement and b"presence" in record.statement:
-            with suppress(ProtocolError):
-                statement = decode_entry(record).statement
-                if isinstance(statement.body, Presence):
-                    self._unencrypted.add(statement.author)
-
     def _check_sent(self, host: Host, packet: Packet) -> None:
-        if packet.destination in self._unencrypted:
-            return
         plain = plain_text_of(packet, host)
         is_readable = not is_encrypted(packet) or (
             len(plain) >= TELLING_BYTES and plain in packet.payload

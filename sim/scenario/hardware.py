@@ -77,7 +77,6 @@ class Computer(NamedTuple):
             memory_mb=self.memory_mb,
             is_memory_configured=is_sized,
             speed=min(max(self.speed, DECLARED_SPEED_MIN), DECLARED_SPEED_MAX),
-            allows_takeover=True,
             announces_condition=self.announces_condition,
         )
 

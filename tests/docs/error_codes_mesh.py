@@ -390,9 +390,8 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Constellations, contacts and routes": {
         "encryption-required": (
-            "One end of the packet runs with `require_encryption`, and the other end cannot "
-            "encrypt or is not known to.",
-            "Upgrade the node that `meshd nodes` marks as unencrypted, or turn the setting off.",
+            "One end of the packet cannot encrypt, or is not known to.",
+            "Upgrade the node that `meshd nodes` marks as unencrypted.",
         ),
         "congested": (
             "More is offered than a link on the path carries. The packet could not have arrived "

@@ -493,8 +493,9 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Use `meshd resident update` or `run --take-over`, or choose another name.",
         ),
         "takeover-not-allowed": (
-            "A node without an operator refuses to hand a resident program to another origin.",
-            "Start its daemon with `--allow-takeover`, or give the nodes certificates.",
+            "A node without an operator refuses to hand a resident program to an origin that is "
+            "not on its allow list.",
+            "Use a node that is on the list, or give the mesh an operator as `meshd doctor` says.",
         ),
         "resident-full": (
             "A node runs, or has started, its maximum number of resident programs.",

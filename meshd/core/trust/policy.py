@@ -45,6 +45,13 @@ class TrustPolicy:
         """Whether no operators are configured, so that nodes need no certificates."""
         return not self.operators
 
+    def vouches_for(self, node: NodeId) -> bool:
+        """Return False for a node that may be a stranger, because only a relay has let it in.
+
+        That is possible while an allow list takes the place of an operator.
+        """
+        return not (self.open and self.allow) or node in self.allow
+
     def trusts(self, operator: NodeId) -> bool:
         return any(known.id == operator for known in self.operators)
 

@@ -124,7 +124,7 @@ class NodesApi:
             problems=list(problems_of(context, self._events)),
             drained=node.is_drained,
             drained_nodes=sorted(map(self._names.name_of, drained_nodes(self._context))),
-            requires_encryption=context.config.require_encryption,
+            requires_encryption=True,
             unencrypted_nodes=self._unencrypted_nodes(),
             too_old_nodes=self._too_old_nodes(),
             stopping=self._is_stopping(),

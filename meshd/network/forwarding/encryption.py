@@ -1,7 +1,6 @@
 """The policy of end-to-end encryption: which packets are encrypted, and which may be plain text.
 
-Only a destination's own signed presence can make a node send it a private payload in plain text.
-Neither a report nor a missing answer can, because a relay could cause those (a downgrade attack).
+A node never sends or accepts a private payload in plain text, whatever another node advertises.
 """
 
 from __future__ import annotations
@@ -43,22 +42,15 @@ class Encryption:
     """Protects the packets that a node sends, and verifies and decrypts those that it receives.
 
     Args:
-        cipher: The node's cipher, or None for a node that neither encrypts nor decrypts.
-        is_required: Whether the node refuses to send or accept private payloads in plain text.
+        cipher: The node's cipher. Only a simulated or replayed node may have none.
     """
 
     def __init__(
-        self,
-        router: Router,
-        authenticator: Authenticator,
-        cipher: Cipher | None = None,
-        *,
-        is_required: bool = False,
+        self, router: Router, authenticator: Authenticator, cipher: Cipher | None = None
     ) -> None:
         self._router = router
         self._authenticator = authenticator
         self._cipher = cipher
-        self._is_required = is_required
 
     def choose(self, packet: Packet) -> Protection:
         """Decide how to protect a packet that this node is about to send."""
@@ -88,9 +80,9 @@ class Encryption:
         return decrypt_packet(packet, self._cipher)
 
     def refuses(self, packet: Packet) -> bool:
-        """Return whether this node requires encryption, and the packet lacks but needs it."""
+        """Return whether a packet has a private payload in plain text."""
         return (
-            self._is_required
+            self._cipher is not None
             and not is_encrypted(packet)
             and not is_public(packet.port, packet.payload)
         )

@@ -177,8 +177,6 @@ class PlacementConstraints:
     def _suitability_checks(self, job: JobSpec, work: JobSpec | StageSpec) -> Iterator[Check]:
         """Yield a stage's checks on features, hardware, node id, labels and operator."""
         spec = job.placement
-        if self._router.required_features:
-            yield self._encryption
         if features := features_of(job):
             yield self._features(features)
         if job.accelerator and job.accelerator not in (CPU, ANY_ACCELERATOR):
@@ -258,10 +256,6 @@ class PlacementConstraints:
             return f"it retires, and has no contact after {format_time(outage.begin)}"
         period = f"from {format_time(outage.begin)} until {format_time(outage.finish)}"
         return f"it has a planned outage {period}"
-
-    def _encryption(self, node: NodeId, start: Instant, end: Instant) -> str:
-        is_refused = missing_features(self._router, node, frozenset())
-        return "its release of meshd cannot encrypt, which this node requires" if is_refused else ""
 
     def _features(self, wanted: frozenset[str]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
@@ -375,12 +369,7 @@ def image_refusal(image: Image, features: Sequence[str]) -> str:
 
 
 def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
-    """Return the features in `wanted` that the node does not advertise (all, if it is unknown).
-
-    The features that this node requires of every other are always wanted.
-    """
-    if router.required_features:
-        wanted |= router.required_features
+    """Return the features in `wanted` that the node does not advertise (all, if it is unknown)."""
     member = router.directory.members.get(node) if wanted else None
     return unsupported(wanted, member.presence.features) if member else wanted
 

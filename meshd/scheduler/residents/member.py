@@ -279,16 +279,17 @@ class ResidentMember:
         """
         copy = self.copies.get((origin, order.name))
         is_new = copy is None or order.stamp > copy.row.stamp
+        may_take_over = self._trust.policy.vouches_for(origin)
         if operator_refusal(self._trust, self._context.me, origin):
             code = self._refusal(origin, order, origin) if is_new else ""
             order = replace(order, takeover=0)
             predecessor = None
         else:
-            if order.spec is None and not self._allows_takeover:
+            if order.spec is None and not may_take_over:
                 order = replace(order, takeover=0)  # Its sender has nothing here to stop.
             namesakes = self._namesakes(origin, order)
             predecessor = namesakes.predecessor()
-            code = namesakes.refusal(allows_takeover=self._allows_takeover)
+            code = namesakes.refusal(allows_takeover=may_take_over)
             if is_new and not code:
                 code = self._refusal(origin, order, predecessor.origin if predecessor else origin)
         if code:
@@ -301,7 +302,7 @@ class ResidentMember:
         if is_new and not copy.row.is_discarded:
             copy.row.is_left_out = order.is_left_out
             copy.row.is_taken_over = False
-            if self._allows_takeover:
+            if may_take_over:
                 copy.row.takeover = max(copy.row.takeover, order.takeover)
             copy.supervisor.on_order(order, self._version_in(order))
             copy.fetch_code = ""
@@ -309,10 +310,6 @@ class ResidentMember:
         copy.fetch_at = now
         self._report_soon(copy, now)
         return [*effects, *self._review([copy], now)]
-
-    @property
-    def _allows_takeover(self) -> bool:
-        return self._policy.allows_takeover or self._trust.operator_of(self._context.me) is not None
 
     def _namesakes(self, origin: NodeId, order: ResidentOrder) -> Namesakes:
         rows = (copy.row for copy in self.copies.values())

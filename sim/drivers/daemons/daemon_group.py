@@ -192,7 +192,6 @@ class LocalDaemonGroup:
             city="" if satellite else site,
             craft="none" if craft is None else craft.name,
             allow_command=self._environment.options.allow_commands,
-            allow_takeover=True,
             announce_condition=computer.announces_condition,
             **daemon_settings(_hardware_of(name, computer, setting)),
         )

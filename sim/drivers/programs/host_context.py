@@ -101,6 +101,5 @@ def _config_of(host: Host) -> Config:
         slots=work.slots,
         accept_jobs="yes" if work.remote else "no",
         allow_command="command" in work.kinds,
-        require_encryption=host.config.require_encryption,
         transfer_memory_mb=host.config.transfer_memory_mb,
     )

@@ -19,7 +19,6 @@ from meshd.core import (
     PayloadLost,
     PayloadOffered,
 )
-from meshd.network.gossip.scope import NEIGHBOURHOOD_TTL_NS
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.cipher import is_encrypted
 from protocols.features import NODE_FEATURES, V4
@@ -27,8 +26,7 @@ from protocols.forward import Packet, site_address
 from protocols.priority import Priority
 from protocols.types import MINUTE, SECOND, NodeId
 from sim.engine.host import Host
-from sim.scenario.actions import Submit
-from sim.world import World, WorldOptions, post_letter, submit_job
+from sim.world import World, WorldOptions, post_letter
 from tests.sim.lattice_worlds import RING, lattice_and_plan
 from tests.sim.sample_worlds import START, WORKER, planned
 
@@ -70,19 +68,17 @@ class Tap:
         return any(SECRET in packet.payload for packet in self.packets)
 
 
-def configure(world: World, earlier: Iterable[str] = (), strict: Iterable[str] = ()) -> None:
+def configure(world: World, earlier: Iterable[str] = ()) -> None:
     for name in earlier:
         world.host(name).config = replace(world.host(name).config, features=EARLIER_FEATURES)
-    for name in strict:
-        world.host(name).config = replace(world.host(name).config, require_encryption=True)
 
 
-def line(earlier: str = "", strict: str = "", **options: Any) -> tuple[World, Tap]:
-    """Start the nodes a - b - c, of which those in `strict` require encryption."""
+def line(earlier: str = "", **options: Any) -> tuple[World, Tap]:
+    """Start the nodes a - b - c, of which those in `earlier` cannot encrypt."""
     world = World(1, start=START, physics=WorldOptions(**options))
     for name in "abc":
         world.add(name, work=WORKER)
-    configure(world, earlier, strict)
+    configure(world, earlier)
     tap = Tap(world)
     world.start()
     world.connect("a", "b")
@@ -103,15 +99,13 @@ def restart_as(world: World, name: str, features: tuple[str, ...]) -> None:
 
 
 @pytest.mark.parametrize("signatures", ["modelled", "ed25519"])
-@pytest.mark.parametrize("earlier", ["", "a", "b", "c"])
-def test_a_payload_is_plain_text_only_if_an_end_cannot_encrypt(
-    earlier: str, signatures: str
-) -> None:
+@pytest.mark.parametrize("earlier", ["", "b"])
+def test_no_relay_sees_a_payload(earlier: str, signatures: str) -> None:
     world, tap = line(earlier, signatures=signatures)
     offer(world, "a", world.host("c").id)
     world.run_for(SECOND)
     assert tap.arrived == [SECRET]
-    assert tap.saw_secret == (earlier in ("a", "c"))
+    assert not tap.saw_secret
 
 
 def test_real_keys_give_the_same_packets_in_every_run() -> None:
@@ -163,10 +157,8 @@ def test_a_packet_that_a_relay_has_changed_is_not_delivered() -> None:
 
 
 @pytest.mark.parametrize(("source", "destination"), ["ac", "ca"])
-def test_a_node_that_requires_encryption_neither_sends_nor_accepts_plain_text(
-    source: str, destination: str
-) -> None:
-    world, tap = line(earlier="c", strict="a")
+def test_a_node_neither_sends_nor_accepts_plain_text(source: str, destination: str) -> None:
+    world, tap = line(earlier="c")
     offer(world, source, world.host(destination).id)
     world.run_for(SECOND)
     assert (tap.arrived, tap.lost) == ([], ["encryption-required"])
@@ -174,7 +166,7 @@ def test_a_node_that_requires_encryption_neither_sends_nor_accepts_plain_text(
 
 
 def test_a_refused_letter_says_why_and_is_delivered_after_the_upgrade() -> None:
-    world, tap = line(earlier="bc", strict="a")
+    world, tap = line(earlier="bc")
     letter = post_letter(world, "a", "c", SECRET)
     world.run_for(10 * SECOND)
     assert world.node("a").letters.outbox.refusals == {letter: "encryption-required"}
@@ -183,57 +175,13 @@ def test_a_refused_letter_says_why_and_is_delivered_after_the_upgrade() -> None:
     assert world.recorder.letters[letter].state == "ok" and not tap.saw_secret
 
 
-@pytest.mark.parametrize("earlier", ["b", "bc"])
-def test_a_node_that_requires_encryption_picks_no_worker_or_guardian_without(earlier: str) -> None:
-    world, tap = line(earlier, strict="a")
-    refused: list[str] = []
-    world.handlers[PayloadLost] = lambda host, lost: refused.append(host.name)
-    job = submit_job(world, Submit(source="a", sink="a", shards=6, estimate_s=1.0), guardians=3)
-    world.run_for(15 * SECOND)
-    view = world.job(job)
-    assert view is not None and view.row.status.value == "completed"
-    assert "a" not in refused
-    sent = [packet for packet in tap.packets if packet.source == world.host("a").id]
-    assert {packet.port for packet in sent if not is_encrypted(packet)} <= {"report"}
-
-
 def test_a_fetch_from_a_node_that_cannot_encrypt_fails_at_once() -> None:
-    world, _ = line(earlier="c", strict="a")
+    world, _ = line(earlier="c")
     failed: list[str] = []
     world.handlers[BlobFailed] = lambda host, failure: failed.append(failure.code)
     world.inject(world.host("a"), BlobWanted(world.store("c", SECRET), world.host("c").id, MINUTE))
     world.run_for(SECOND)
     assert failed == ["encryption-required"]
-
-
-def across_a_gap(before: tuple[str, ...], after: tuple[str, ...]) -> tuple[World, Tap, str]:
-    """Let n1 hold a letter and a durable packet for n2, which meanwhile changes its release."""
-    world = planned((0, 1, 0, 1_000), (1, 2, 0, 8), (1, 2, 200, 1_000))
-    world.host("n2").config = replace(world.host("n2").config, features=before)
-    tap = Tap(world)
-    world.run_for(10 * SECOND)
-    letter = post_letter(world, "n0", "n2", SECRET)
-    packet = world.next_packet_id("n0")
-    offered = PayloadOffered(packet, world.host("n2").id, "app", SECRET, 10 * MINUTE, durable=True)
-    world.inject(world.host("n0"), offered)
-    world.run_for(5 * SECOND)
-    assert len(world.node("n1").forwarder.view()) == 2
-    assert tap.saw_secret == (V4 not in before)
-    restart_as(world, "n2", after)
-    restart_as(world, "n1", after)
-    world.run_for(5 * MINUTE)
-    return world, tap, world.recorder.letters[letter].state
-
-
-def test_plain_text_that_waits_for_a_contact_is_delivered_after_an_upgrade() -> None:
-    _, tap, state = across_a_gap(EARLIER_FEATURES, NODE_FEATURES)
-    assert (state, tap.arrived) == ("ok", [SECRET])
-
-
-def test_ciphertext_is_discarded_after_a_rollback_and_the_letter_is_sent_again() -> None:
-    world, tap, state = across_a_gap(NODE_FEATURES, EARLIER_FEATURES)
-    assert (state, tap.arrived) == ("ok", [])
-    assert world.recorder.notes["forged-source"] >= 2
 
 
 def test_a_site_address_outside_a_lattice_is_an_unknown_node() -> None:
@@ -245,14 +193,14 @@ def test_a_site_address_outside_a_lattice_is_an_unknown_node() -> None:
     assert tap.lost == ["unknown-node"]
 
 
-def ring(earlier: bool = False, strict: bool = False) -> tuple[World, Tap, str, str]:
+def ring(earlier: bool = False) -> tuple[World, Tap, str, str]:
     """Start an arc of a lattice whose two ends are too far apart to know each other."""
     spec, plan = lattice_and_plan(RING)
     world = World(1, plan, physics=WorldOptions(lattice=spec))
     _, first, *_, last = names = plan.names[:7]  # every node reports its load to site 0
     for name in names:
         world.add(name, name, WORKER)
-    configure(world, [last] * earlier, [first] * strict)
+    configure(world, [last] * earlier)
     tap = Tap(world)
     world.start()
     world.run_for(3 * SECOND)
@@ -262,34 +210,30 @@ def ring(earlier: bool = False, strict: bool = False) -> tuple[World, Tap, str, 
 
 @pytest.mark.long
 @pytest.mark.parametrize("earlier", [False, True])
-def test_an_unknown_node_gets_ciphertext_until_its_presence_says_otherwise(earlier: bool) -> None:
+def test_an_unknown_node_gets_only_ciphertext(earlier: bool) -> None:
     world, tap, first, last = ring(earlier)
     letter = post_letter(world, first, last, SECRET)
     world.run_for(SECOND // 2)
     assert not tap.saw_secret
     world.run_for(20 * SECOND)
-    assert world.recorder.letters[letter].state == "ok"
-    assert tap.saw_secret == earlier
+    assert (world.recorder.letters[letter].state == "ok") != earlier
+    assert not tap.saw_secret
     is_looked_up = any(p.port == "ping" and p.destination[0] != "@" for p in tap.packets)
     assert is_looked_up == earlier
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("earlier", "strict"), [(False, False), (False, True), (True, False), (True, True)]
-)
-def test_a_payload_for_a_site_waits_until_the_node_there_is_known(
-    earlier: bool, strict: bool
-) -> None:
-    world, tap, first, _ = ring(earlier, strict)
+@pytest.mark.parametrize("earlier", [False, True])
+def test_a_payload_for_a_site_waits_until_the_node_there_is_known(earlier: bool) -> None:
+    world, tap, first, _ = ring(earlier)
     for number in range(3):
         offer(world, first, site_address(6), SECRET + bytes([number]))
     world.run_for(SECOND)
-    if earlier and strict:
+    if earlier:
         assert (tap.arrived, tap.lost) == ([], ["encryption-required"] * 3)
     else:
         assert tap.arrived == [SECRET + bytes([number]) for number in range(3)]
-    assert tap.saw_secret == (earlier and not strict)
+    assert not tap.saw_secret
 
 
 @pytest.mark.long
@@ -298,14 +242,3 @@ def test_a_payload_for_a_vacant_site_is_reported_lost_and_never_sent() -> None:
     offer(world, first, site_address(7))
     world.run_for(11 * SECOND)
     assert tap.lost == ["no-route"] and not tap.saw_secret
-
-
-@pytest.mark.long
-def test_a_letter_reaches_a_far_node_that_has_rolled_back() -> None:
-    world, _, first, last = ring()
-    post_letter(world, first, last)
-    world.run_for(2 * SECOND)
-    restart_as(world, last, EARLIER_FEATURES)
-    letter = post_letter(world, first, last, SECRET)
-    world.run_for(NEIGHBOURHOOD_TTL_NS + 2 * MINUTE)
-    assert world.recorder.letters[letter].state == "ok"

@@ -21,7 +21,7 @@ def test_a_relay_records_no_plain_text_and_every_recording_replays(tmp_path: Pat
     try:
         for home in homes:
             flags = "--name", home.name, "--record", f"{home}.rec", "--allow-command"
-            up(home, *flags, "--require-encryption")
+            up(home, *flags)
         address = Client(relay).get("/v1/id")["addresses"][0]
         for end in (a, b):
             Client(end).post("/v1/connect", address=address)

@@ -25,12 +25,12 @@ COMMANDS = WorkPolicy(slots=1, kinds=("command",))
 class Fleet:
     """Runs the program "fire", whose versions are proven after 10 s, under all invariants."""
 
-    def __init__(self, options: WorldOptions | None = None, allows_takeover: bool = True) -> None:
+    def __init__(self, options: WorldOptions | None = None) -> None:
         physics = replace(options or WorldOptions(), allow_commands=True)
         self.world = World(1, start=1_000 * SECOND, physics=physics)
         self._numbers = count(1_000)
         for name in "abc":
-            self.world.add(name, work=replace(COMMANDS, allows_takeover=allows_takeover))
+            self.world.add(name, work=COMMANDS)
         self.world.start()
         for a, b in ("ba", "ca", "bc"):
             self.world.connect(a, b, LIGHT)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace as with_fields
+
 import pytest
 from msgspec.structs import replace
 
 from meshd.core import RequestMade
 from meshd.core.folder_owner import FolderOwner
 from meshd.core.residents import RemoveResident, StopResident
+from meshd.core.trust.policy import TrustPolicy
 from meshd.host.adapters.home_folder import resident_folder
 from meshd.host.adapters.owner_files import folder_owners, record_owner
 from meshd.scheduler.residents import member
@@ -200,10 +203,19 @@ def test_the_later_takeover_wins_in_any_order_of_arrival(arrivals: tuple[int, in
     assert [row.origin for row in rows.values() if row.program] == [winner]
 
 
-def test_a_node_without_an_operator_must_allow_a_takeover() -> None:
-    fleet = Fleet(allows_takeover=False)
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_without_an_operator_only_a_listed_node_takes_over(is_listed: bool) -> None:
+    fleet = Fleet()
+    host = fleet.world.host("b")
+    listed = tuple(fleet.world.host(name).id for name in ("ac" if is_listed else "a"))
+    host.config = with_fields(host.config, trust=TrustPolicy(allow=listed))
+    fleet.reboot("b")
+    fleet.wait(30)
     fleet.start()
     take_over(fleet, "c")
+    if is_listed:
+        assert fleet.states("c") == "b running 1"
+        return
     assert fleet.states("c") == "b takeover-not-allowed 0"
     for request in (StopResident("fire"), RemoveResident("fire")):
         fleet.ask(request, at="c")

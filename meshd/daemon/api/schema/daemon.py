@@ -311,7 +311,7 @@ class DaemonStatus(DaemonIdentity):
     drained_nodes: list[str]
     """Names of all drained nodes of the mesh, including this one if it is drained."""
     requires_encryption: bool
-    """Whether the node refuses payloads to and from nodes that cannot encrypt them."""
+    """Always true: the node refuses payloads to and from nodes that cannot encrypt them."""
     unencrypted_nodes: list[str]
     """Names of the nodes that offer no end-to-end encryption, unless they have left or died."""
     too_old_nodes: list[str]

@@ -45,8 +45,6 @@ class WorkPolicy:
     """Whether the owner has set `memory_mb`. If not, a shard that exceeds it runs alone."""
     speed: float = 1.0
     """The declared speed of one slot. At 2, a shard takes half of its estimated time."""
-    allows_takeover: bool = False
-    """Whether any node may take over the resident programs here, if this node has no operator."""
     announces_condition: bool = False
     """Whether the node's beacons carry its charge, temperature and backlog, for placement rules."""
 
