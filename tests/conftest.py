@@ -18,6 +18,7 @@ from meshd.base.telemetry import disable_telemetry
 from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
 from meshd.scheduler.placement import auction
 from tests import outside_data
+from tests.user_data import isolate_user_data
 
 pytest_plugins = ["sim.pytest_plugin", "tests.cpu_times.plugin"]
 
@@ -35,6 +36,8 @@ disable_telemetry()
 
 # The quickstart exports this variable, and no test may reach the daemon that it names.
 os.environ.pop("MESHD_HOME", None)
+
+isolate_user_data()
 
 # What a command prints must not depend on the speed of the machine.
 os.environ[NO_PROGRESS_VARIABLE] = "1"

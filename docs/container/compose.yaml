@@ -1,5 +1,5 @@
-# An open mesh of three nodes on a private network. Node a writes its id to a shared volume, and
-# b and c use a as their bootstrap address.
+# A mesh of three nodes on a private network. A shared volume holds their personal operator, and the
+# id of node a, which b and c use as their bootstrap address.
 name: meshd
 
 x-node: &node
@@ -20,15 +20,15 @@ services:
   a:
     <<: *node
     command: ['meshd id >/srv/mesh/a.id; exec meshd up --accept-jobs yes']
-    environment: {MESHD_NAME: a}
+    environment: {MESHD_NAME: a, XDG_DATA_HOME: /srv/mesh}
     volumes: ['a:/var/lib/meshd', 'shared:/srv/mesh']
   b:
     <<: *joining
-    environment: {MESHD_NAME: b}
+    environment: {MESHD_NAME: b, XDG_DATA_HOME: /srv/mesh}
     volumes: ['b:/var/lib/meshd', 'shared:/srv/mesh']
   c:
     <<: *joining
-    environment: {MESHD_NAME: c}
+    environment: {MESHD_NAME: c, XDG_DATA_HOME: /srv/mesh}
     volumes: ['c:/var/lib/meshd', 'shared:/srv/mesh']
 
 volumes: {a: {}, b: {}, c: {}, shared: {}}

@@ -7,28 +7,22 @@ from __future__ import annotations
 
 import os
 import shlex
-import stat
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
-from meshd.base.intake.documents import (
-    edit_toml,
-)
 from meshd.base.intake.functions import is_function_name
 from meshd.base.intake.places import point_with_map_file, split_places
 from meshd.cli.output import Home, Json, print_table
 from meshd.host.adapters.address import split_address, validate_address
-from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from meshd.host.adapters.user_files import (
     names_station_file,
     read_user_function,
-    read_user_settings,
 )
 from meshd.host.config import (
     FILE,
@@ -40,6 +34,7 @@ from meshd.host.config import (
     load_config,
     read_settings,
     sources_of,
+    write_settings,
 )
 from meshd.scheduler.power.spacecraft import is_craft_file
 from protocols.errors import InputError, MeshError
@@ -199,7 +194,7 @@ def remember(
     """
     given = {key: value for key, value in flags.items() if value is not None}
     try:
-        _write(home, _changes(config, [key for key in given if key not in NOT_REMEMBERED]))
+        write_settings(home, _changes(config, [key for key in given if key not in NOT_REMEMBERED]))
     except MeshError as error:
         if warn:
             print_warning(f"the next start needs these flags again: {error.message}")
@@ -253,7 +248,7 @@ def _absolute_rule(rule: str) -> str:
 
 def _change(home: Path, changes: dict[str, Any], json: bool) -> None:
     """Apply changes to config.toml, report them, and warn of overriding environment variables."""
-    changed = _write(home, changes)
+    changed = write_settings(home, changes)
     if json:
         print_json(changed)
     for key, value in changed.items():
@@ -263,31 +258,6 @@ def _change(home: Path, changes: dict[str, Any], json: bool) -> None:
     for variable in (PREFIX + key.upper() for key in changes):
         if variable in os.environ:
             print_warning(f"{variable} is set and overrides the value in the file")
-
-
-def _write(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Update config.toml atomically and return the entries that actually changed.
-
-    A value of None removes its key.
-
-    Raises:
-        MeshError: "unwritable-file" if the file cannot be written.
-    """
-    before = read_settings(home)
-    path = (home / FILE).resolve()
-    changed = {key: value for key, value in changes.items() if before.get(key) != value}
-    if not changed:
-        return {}
-    try:
-        home.mkdir(mode=0o700, parents=True, exist_ok=True)
-        path.touch(mode=0o600)
-        os.close(os.open(path, os.O_WRONLY))  # Fail now if the file is read-only.
-        text = edit_toml(read_user_settings(path), changed)
-        mode = stat.S_IMODE(path.stat().st_mode)
-    except OSError as error:
-        raise unwritable_error(path, error) from None
-    write_atomically(path, text.encode(), mode)
-    return changed
 
 
 def _text(value: object) -> str:

@@ -17,7 +17,7 @@ from typing import Any
 import typer
 
 from meshd.base.watchdog import REPORT_S, Watchdog
-from meshd.cli.output import OPEN_WARNING, print_error
+from meshd.cli.output import NO_OPERATOR_WARNING, print_error
 from meshd.client.connection import Client
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.processes import processor_seconds
@@ -98,7 +98,11 @@ class StartLog:
         lines = text.decode("utf-8", "replace").splitlines()
         self.lines += lines
         for line in lines:
-            if line.startswith("meshd: ") and not _is_error(line) and OPEN_WARNING not in line:
+            if (
+                line.startswith("meshd: ")
+                and not _is_error(line)
+                and NO_OPERATOR_WARNING not in line
+            ):
                 self.show(line)
         return bool(lines)
 

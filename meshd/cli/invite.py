@@ -6,7 +6,7 @@ import secrets
 import sys
 import time
 from base64 import b64decode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, nullcontext
 from itertools import chain
 from pathlib import Path
@@ -14,7 +14,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.cli.operator import At, Folder, Roles, Site, folder_of, parse_lifetime, validity
+from meshd.cli.operator import (
+    LIFETIME_HELP,
+    At,
+    Folder,
+    Roles,
+    Site,
+    folder_of,
+    parse_lifetime,
+    terms_of,
+)
 from meshd.cli.output import Home, Json, format_duration, print_outcome, print_result
 from meshd.client.connection import Client
 from meshd.host.adapters.address import split_address
@@ -33,9 +42,9 @@ Lifetime = Annotated[
     str, typer.Option("--lifetime", help="Lifetime of the token, such as 1h; at most 7d.")
 ]
 CertificateLifetime = Annotated[
-    str,
+    str | None,
     typer.Option(
-        "--certificate-lifetime", help="Lifetime of the new node's certificate; at most 3650d."
+        "--certificate-lifetime", help=f"Lifetime of the new node's certificate, {LIFETIME_HELP}"
     ),
 ]
 Addresses = Annotated[
@@ -54,7 +63,7 @@ def invite(
     address: Addresses = None,
     site: Site = "",
     role: Roles = None,
-    certificate_lifetime: CertificateLifetime = "365d",
+    certificate_lifetime: CertificateLifetime = None,
     at: At = None,
     home: Home = None,
     json: Json = False,
@@ -65,14 +74,15 @@ def invite(
     then signs that node's certificate. Keep the token secret. It becomes useless as soon as this
     command ends, whether by use, expiry or Ctrl-C.
 
+    Example: meshd operator invite
+
     Example: meshd operator invite --operator acme --lifetime 60m
     """
     from meshd.host.adapters.certificate_authority import CertificateAuthority, check_claims
 
     lifetime_ns = parse_lifetime(lifetime, "7d")
-    valid = validity(at, certificate_lifetime)
-    folder = folder_of(operator)
-    roles = tuple(role or ())
+    folder = folder_of(operator, home)
+    roles, *valid = terms_of(CertificateAuthority.open(folder), role, at, certificate_lifetime)
     check_claims(site, roles)
     client = Client(home)
     token = _create_token(client, folder, address or [], lifetime_ns, valid)
@@ -80,9 +90,9 @@ def invite(
         first = next(stream)  # The token works from now on.
         _print_token(token, json)
         request = _await_request(client, chain([first], stream), token, site)
-        valid = validity(at, certificate_lifetime)  # It counts from the end of the wait.
         with CertificateAuthority.locked(folder) as authority:
-            sealed, issued = authority.certify(request.node, site, roles, *valid)
+            terms = terms_of(authority, role, at, certificate_lifetime)  # It counts from now.
+            sealed, issued = authority.certify(request.node, site, *terms)
         if not _reply(client, token, request, Certified(sealed)):
             message = f"{request.node} disconnected before it got certificate {issued.serial}"
             raise MeshError("dial-closed", f"{message}; invite it again")
@@ -90,7 +100,7 @@ def invite(
 
 
 def _create_token(
-    client: Client, folder: Path, given: list[str], lifetime_ns: int, valid: tuple[int, int]
+    client: Client, folder: Path, given: list[str], lifetime_ns: int, valid: Sequence[int]
 ) -> JoinToken:
     """Create a token, after checking that the daemon would accept the node that redeems it.
 
@@ -126,6 +136,9 @@ def _check_daemon(status: dict[str, Any], operator: str, card: Path) -> None:
     """Refuse a daemon that would not link with a node that this operator has certified."""
     trust = status["trust"]
     own = trust["certificate"]
+    if trust["open"] and own is None:
+        message = f"{status['name']} has no operator yet; meshd doctor says how to give it one"
+        raise MeshError("no-certificate", message)
     if own is None or own["operator"] != operator:
         how = f"meshd operator sign {status['id']} --out {status['home']}/node.cert"
         message = (

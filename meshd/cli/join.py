@@ -31,7 +31,7 @@ from meshd.host.adapters.libp2p.slim_import import import_libp2p
 from meshd.host.adapters.lost_store import check_store_exists
 from meshd.host.adapters.processes import replace_process
 from meshd.host.adapters.terminal import print_status, print_warning, working
-from meshd.host.adapters.trust_files import CERTIFICATE, certificate_text, parse_trust
+from meshd.host.adapters.trust_files import CERTIFICATE, certificate_text, is_automatic, parse_trust
 from meshd.host.config import JOIN_VARIABLE, Config, load_config, up_command
 from meshd.orbits.sky.timescale import format_time
 from protocols.certificate import SignedCertificate
@@ -60,7 +60,7 @@ def join_and_start(home: Path, text: str, flags: Mapping[str, Any], switches: li
     if policy.open:
         raise InputError("bad-token", "the join token names no operator")
     trust = home / f"operator-{policy.operators[0].id[-8:]}.toml"
-    trusted = load_config(home, {**flags, "api": ""}).trust  # --api is valid only with --trust.
+    trusted = [file for file in load_config(home, flags).trust if not is_automatic(file, home)]
     given = {**flags, "trust": list(dict.fromkeys([*trusted, str(trust)]))}
     config = load_config(home, given)
     read_craft(config.craft)

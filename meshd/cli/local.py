@@ -131,7 +131,6 @@ def up(
         print_table(("NAME", "PROCESS", "ID", "HOME"), rows, "")
         _print_clock(mesh)
         print_status("", *_instructions(mesh.folder, len(nodes), home))
-    print_warning("every user of this machine can join this mesh and run commands as your user")
 
 
 def _clock(mesh: LocalMesh) -> dict[str, Any] | None:

@@ -27,6 +27,7 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client
 from meshd.host.adapters.address import parse_node_id, validate_address
+from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
@@ -35,7 +36,7 @@ from protocols.fixed_texts import later_record
 from protocols.types import MINUTE, Duration, Instant, NodeId
 
 if TYPE_CHECKING:
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    from meshd.host.adapters.certificate_authority import CertificateAuthority, CertificateTerms
     from protocols.record import Body
 
 FOLDER_VARIABLE = "MESHD_OPERATOR"
@@ -43,6 +44,14 @@ FOLDER_VARIABLE = "MESHD_OPERATOR"
 
 BACKDATE_NS = 5 * MINUTE
 """Time by which a new certificate's validity is backdated, to allow for clock skew."""
+
+LIFETIME = "365d"
+"""Default lifetime of a certificate, unless its operator is a personal one."""
+
+LIFETIME_HELP = (
+    f"such as 90d; at most 3650d. Default: {LIFETIME}, or no end if the operator is personal."
+)
+"""The end of the help text of each option that sets the lifetime of a new certificate."""
 
 ID_BYTES_MAX = 1 << 16
 """Maximum number of bytes of standard input in which a node's id is looked for."""
@@ -52,7 +61,7 @@ Folder: TypeAlias = Annotated[
     typer.Option(
         "--operator",
         help="Folder with the operator's key, from `meshd operator init`. "
-        f"Default: ${FOLDER_VARIABLE}.",
+        f"Default: ${FOLDER_VARIABLE}, or else your personal operator.",
     ),
 ]
 At: TypeAlias = Annotated[
@@ -75,11 +84,12 @@ Roles: TypeAlias = Annotated[
     typer.Option(
         "--role",
         help="Role to grant. A node with the role `elements` may publish orbital elements "
-        "for all of the operator's satellites.",
+        "for all of the operator's satellites. Default: none, or `elements` if the operator is "
+        "personal.",
     ),
 ]
 Lifetime: TypeAlias = Annotated[
-    str, typer.Option("--lifetime", help="Lifetime of the certificate, such as 90d; at most 3650d.")
+    str | None, typer.Option("--lifetime", help=f"Lifetime of the certificate, {LIFETIME_HELP}")
 ]
 CertificateFile: TypeAlias = Annotated[
     str | None,
@@ -92,17 +102,15 @@ CertificateFile: TypeAlias = Annotated[
 ]
 
 
-def folder_of(given: Path | None) -> Path:
-    """Return the absolute path of the operator's folder: `given`, or else $MESHD_OPERATOR.
+def folder_of(given: Path | None, home: Path | None = None) -> Path:
+    """Return the absolute path of an operator's folder.
 
-    Raises:
-        InputError: "no-operator" if neither is set.
+    That is `given`, or else $MESHD_OPERATOR, or else the personal operator of a daemon's home.
     """
+    from meshd.host.adapters.personal_operator import personal_folder
+
     folder = given or os.environ.get(FOLDER_VARIABLE)
-    if folder is None:
-        message = f"give the operator's folder with --operator FOLDER, or set {FOLDER_VARIABLE}"
-        raise InputError("no-operator", message)
-    return Path(folder).expanduser().absolute()
+    return Path(folder).expanduser().absolute() if folder else personal_folder(home_folder(home))
 
 
 def init(
@@ -157,7 +165,7 @@ def sign(
     operator: Folder = None,
     site: Site = "",
     role: Roles = None,
-    lifetime: Lifetime = "365d",
+    lifetime: Lifetime = None,
     at: At = None,
     out: CertificateFile = None,
     json: Json = False,
@@ -176,7 +184,7 @@ def sign(
     node = node_in(words)
     to_stdout = is_stdout(out, json=json)
     with CertificateAuthority.locked(folder_of(operator)) as authority:
-        record, issued = authority.certify(node, site, tuple(role or ()), *validity(at, lifetime))
+        record, issued = authority.certify(node, site, *terms_of(authority, role, at, lifetime))
     if to_stdout:
         print_bytes(certificate_text(record).encode())
         print_status(f"serial {issued.serial}, valid until {format_time(issued.not_after)}")
@@ -191,6 +199,20 @@ def sign(
     print_fields([(name, value or "none") for name, value in facts.items()])
     print_status(
         f"on the node: meshd up --certificate {path}, or copy the file to node.cert in its home"
+    )
+
+
+def terms_of(
+    authority: CertificateAuthority, roles: list[str] | None, at: str | None, lifetime: str | None
+) -> CertificateTerms:
+    """Return the terms of a new certificate, from the options and the operator's defaults."""
+    from meshd.host.adapters.certificate_authority import PERSONAL_TERMS, CertificateTerms
+
+    terms = CertificateTerms(tuple(roles or ()), *validity(at, lifetime or LIFETIME))
+    if not authority.book.is_personal:
+        return terms
+    return (terms if lifetime else PERSONAL_TERMS)._replace(
+        roles=terms.roles or PERSONAL_TERMS.roles
     )
 
 

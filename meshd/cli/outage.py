@@ -14,7 +14,7 @@ from meshd.cli.operator import FOLDER_VARIABLE, folder_of, publish_statements
 from meshd.cli.output import Columns, Home, Json, print_outcome, print_records
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
-from protocols.errors import NotFound
+from protocols.errors import MeshError, NotFound
 from protocols.outage import SCHEDULE_TTL_NS, OutageSchedule
 
 Operator: TypeAlias = Annotated[
@@ -22,7 +22,8 @@ Operator: TypeAlias = Annotated[
     typer.Option(
         "--operator",
         help="Folder with the key of the node's operator, who then signs the change. "
-        f"Default: ${FOLDER_VARIABLE}, or else the daemon signs.",
+        f"Default: ${FOLDER_VARIABLE}, or else the daemon for itself and your personal operator "
+        "for other nodes.",
     ),
 ]
 
@@ -55,8 +56,8 @@ def add(
     """Announce that a node will be out of service.
 
     Routes, jobs, services and served models move away beforehand, and the node is not taken for
-    dead. Announce an outage at least a minute ahead. In a mesh with operators, only the node itself
-    or its operator may do so.
+    dead. Announce an outage at least a minute ahead. Only the node itself or its operator may do
+    so.
 
     Example: meshd outage add iridium-2-3 --at +5m --for 10m --reason upgrade
     """
@@ -128,21 +129,32 @@ def known_outages(client: Client) -> Any:
 
 
 def change_outages(client: Client, path: str, operator: Path | None, **request: Any) -> Any:
-    """Post a change to a node's outages, signed by an operator if one is given, and return it."""
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    """Post a change to a node's outages, signed by an operator if necessary, and return it."""
+    from meshd.host.adapters.personal_operator import has_operator
 
     known_outages(client)  # This explains the error of a daemon that is too old.
-    if operator is None and not os.environ.get(FOLDER_VARIABLE):
-        change = client.post(path, **request)
+    folder = folder_of(operator, client.home)
+    if operator or os.environ.get(FOLDER_VARIABLE):
+        change = _change_as_operator(client, path, folder, request)
     else:
-        with CertificateAuthority.locked(folder_of(operator)) as authority:
-            change = client.post(path, operator=authority.id, **request)
-            if change["unsigned"] is not None:
-                data = base64.b64decode(change["unsigned"])
-                schedule = msgspec.msgpack.decode(data, type=OutageSchedule)
-                publish_statements(
-                    client, authority, (schedule,), schedule.version, SCHEDULE_TTL_NS
-                )
+        try:
+            change = client.post(path, **request)
+        except MeshError as error:
+            if error.code != "not-entitled" or not has_operator(folder):
+                raise
+            change = _change_as_operator(client, path, folder, request)
     for warning in change["warnings"]:
         print_warning(warning)
+    return change
+
+
+def _change_as_operator(client: Client, path: str, folder: Path, request: dict[str, Any]) -> Any:
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+
+    with CertificateAuthority.locked(folder) as authority:
+        change = client.post(path, operator=authority.id, **request)
+        if change["unsigned"] is not None:
+            data = base64.b64decode(change["unsigned"])
+            schedule = msgspec.msgpack.decode(data, type=OutageSchedule)
+            publish_statements(client, authority, (schedule,), schedule.version, SCHEDULE_TTL_NS)
     return change

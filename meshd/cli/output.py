@@ -218,11 +218,11 @@ TABLE_COLUMNS = 100
 DESCRIPTION_COLUMNS_MIN = 20
 """Minimum width, in characters, to which a description is wrapped in a very narrow terminal."""
 
-OPEN_WARNING = (
-    "OPEN MODE: no operator is configured, so this daemon trusts and links to any node. For "
-    "experiments only; close the mesh with --trust operator.toml (meshd operator init makes one)"
+NO_OPERATOR_WARNING = (
+    "this node has no operator, so it links only to the nodes on its allow list; meshd doctor says "
+    "how to give the mesh one"
 )
-"""Warning that `meshd up` prints when no operator is configured, so that any node can join."""
+"""Warning that `meshd up` prints for a home that was open in an earlier release."""
 
 
 def print_result(answer: Any, text: str, json: bool) -> None:

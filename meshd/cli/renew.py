@@ -17,6 +17,7 @@ from meshd.cli.output import Columns, Home, Json, print_records
 from meshd.client.connection import Client
 from meshd.host.adapters.address import in_base58
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import SECOND, Duration, Instant
 
@@ -114,7 +115,7 @@ def renew(
     listing = client.get(PATH)
     now = parse_time(listing["now"], 0)
     begin, _ = validity(at, "1s")
-    with CertificateAuthority.locked(folder_of(operator)) as authority:
+    with CertificateAuthority.locked(folder_of(operator, home)) as authority:
         known = _targets(authority, listing)
         targets = [_find(name, known, listing) for name in nodes or ()]
         targets = targets or _select(known, now, within_ns)
@@ -135,7 +136,7 @@ def renewals(home: Home = None, json: Json = False) -> None:
     if json:
         print_json({"certificates": rows})
     else:
-        print_records(rows, _COLUMNS, "this daemon is in an open mesh, which has no certificates")
+        print_records(rows, _COLUMNS, "this daemon has no operator, so it knows no certificates")
 
 
 def _targets(authority: CertificateAuthority, listing: Mapping[str, Any]) -> list[_Target]:
@@ -204,7 +205,8 @@ def _select(targets: Sequence[_Target], now: Instant, within_ns: Duration | None
     """
     selected = []
     for each in targets:
-        if each.is_revoked or (within_ns is not None and each.ends_at > now + within_ns):
+        is_later = within_ns is not None and each.ends_at > now + within_ns
+        if each.is_revoked or is_later or each.issued.not_after == NANOSECONDS_MAX:
             continue
         if each.ends_at <= now:
             print_warning(f"the certificate of {each.name} has expired; name it to renew it")
@@ -227,6 +229,8 @@ def _lifetime(
     """
     from meshd.orbits.sky.timescale import format_time
 
+    if target.issued.not_after == NANOSECONDS_MAX:
+        raise InputError("usage", f"the certificate of {target.name} never expires")
     lifetime_ns = chosen_ns or target.issued.not_after - target.issued.not_before
     if not begin <= now < begin + lifetime_ns:
         span = f"from {format_time(begin)} until {format_time(begin + lifetime_ns)}"

@@ -18,7 +18,7 @@ from meshd.base.intake.places import split_places
 from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
 from meshd.cli.output import (
-    OPEN_WARNING,
+    NO_OPERATOR_WARNING,
     Antennas,
     Ground,
     Home,
@@ -89,7 +89,7 @@ SETTINGS: dict[str, Any] = {
     "accept_jobs": "Whether to run jobs submitted at other nodes: yes, no, or auto (only if all of "
     "this node's addresses are loopback). Default: auto.",
     "trust": "Trust the nodes certified by the operator in this operator.toml file. Can be "
-    "repeated. Default: open mode, which trusts every node.",
+    "repeated. Default: the operator of this node's certificate, or else your personal one.",
     "certificate": "Certificate file of this node, from `meshd operator sign`. Default: node.cert "
     "in the home folder.",
     "bootstrap": "Address of a node to dial whenever this one has no link, in order to join the "
@@ -134,11 +134,11 @@ SETTINGS: dict[str, Any] = {
     "job, take more than this many MiB. Default: no result is deleted to make room.",
     "metrics": "Serve Prometheus metrics at this HOST:PORT, such as 127.0.0.1:9469. Default: off.",
     "api": "Serve the control API at this loopback HOST:PORT to clients with a token from `meshd "
-    "operator admit`. Requires --trust. Default: off.",
+    "operator admit`. Default: off.",
     "accept_tokens": "Also accept the tokens of this trusted operator, given by name or id, which "
     "lets it manage this daemon. Can be repeated. Default: only the daemon's own operator.",
-    "public_jobs": "Let any libp2p client that knows a job's full id read its status and results. "
-    "Default: in a closed mesh, only the job's user may.",
+    "public_jobs": "Let any libp2p client that knows a job's full id read its status and results, "
+    "and any blob whose CID it knows. Default: only the job's user may.",
     "log_json": "Write daemon.log as JSON lines instead of text. Default: text.",
     "record": "Record all of the daemon's events in this file, for `meshsim replay`.",
     "record_max_mb": "File size at which --record stops recording, in MiB. Default: 1024.",
@@ -151,7 +151,7 @@ JoinFlag = Annotated[
         "--join",
         metavar="TOKEN",
         envvar=JOIN_VARIABLE,
-        help="Join a closed mesh with a token from `meshd operator invite`. A dash reads the token "
+        help="Join a mesh with a token from `meshd operator invite`. A dash reads the token "
         "from standard input, which hides it from other users of this machine.",
     ),
 ]
@@ -384,7 +384,7 @@ def _print_started(facts: Mapping[str, Any], json: bool, home: Path | None) -> N
         if home is not None:
             print_status(f"show its state: meshd status --home {facts['home']}")
     if facts["open"]:
-        print_warning(OPEN_WARNING)
+        print_warning(NO_OPERATOR_WARNING)
 
 
 def down(home: Home = None, json: Json = False) -> None:

@@ -14,9 +14,10 @@ from typing import Any
 from meshd.base.names import some_names
 from meshd.core.trust.certificates import is_same_grant, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
+from meshd.daemon.closed_home import ClosedHome
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.problems import SHOWN_MAX
-from meshd.daemon.security import check_policy, read_trust_policy
+from meshd.daemon.security import check_policy
 from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.processes import replace_process
@@ -54,7 +55,7 @@ class Restarter:
         try:
             config = load_config(context.home, flags, self._environment)
             read_craft(config.craft)
-            policy = read_trust_policy(config, context.home)
+            policy = ClosedHome(context.home, config, context.me, context.site).policy()
             if (config.site, config.epoch) == (context.config.site, context.config.epoch):
                 now = context.clock.now()
                 known = _is_in_use(policy, context)
@@ -98,16 +99,18 @@ def _keeps_its_clock(context: DaemonContext, config: Config) -> bool:
 
 
 def _trust_warnings(context: DaemonContext, policy: TrustPolicy) -> list[str]:
-    """Return a warning if the next start's trust policy opens the mesh or refuses live members."""
+    """Return a warning if the next start's trust policy has no operator or refuses members."""
     node = context.node
     if policy.open:
-        message = "no operator is trusted after this restart, so any node can join"
+        message = "no operator is trusted after this restart, so revocations no longer count"
         return [] if node.trust.policy.open else [message]
 
     def is_refused(member: NodeId) -> bool:
         certificate = node.router.directory.members[member].presence.certificate
         try:
-            verify_certificate(certificate, member, policy, context.verifier)
+            verify_certificate(
+                policy.certificate_for(member, certificate), member, policy, context.verifier
+            )
         except ProtocolError:
             return True
         return False

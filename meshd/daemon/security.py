@@ -1,8 +1,10 @@
-"""A daemon's trust settings: loading them, checking them at startup, and showing them."""
+"""A daemon's trust settings: checking them at startup, and showing them."""
 
 from __future__ import annotations
 
 from pathlib import Path
+
+import trio
 
 from meshd.core import Note
 from meshd.core.trust.certificates import invalid_reason, verify_certificate
@@ -15,7 +17,7 @@ from meshd.daemon.planner import PlanSource
 from meshd.host.adapters.address import in_base58, validate_address
 from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.threads import run_in_thread
-from meshd.host.adapters.trust_files import CERTIFICATE, read_trust, renew_certificate_file
+from meshd.host.adapters.trust_files import CERTIFICATE, renew_certificate_file
 from meshd.host.config import Config
 from meshd.node.requests.job_admission import trusted_operator
 from meshd.orbits.sky.timescale import format_time
@@ -28,26 +30,16 @@ _CLOCK_OFFSET_NS = MINUTE
 """Offset of the mission clock from real time beyond which a certificate is signed with `--at`."""
 
 
-def read_trust_policy(config: Config, home: Path) -> TrustPolicy:
-    """Load the trusted operators and this node's certificate from the configured files.
-
-    Raises:
-        InputError: "bad-trust", "bad-certificate" or "unreadable-file" if a file is unusable, or
-            "bad-config" as in `token_issuers`.
-    """
-    own = _certificate_path(config, home)
-    policy = read_trust(config.trust, own if config.certificate or own.exists() else None)
-    token_issuers(config, policy)
-    return policy
-
-
-def _certificate_path(config: Config, home: Path) -> Path:
+def certificate_path(config: Config, home: Path) -> Path:
+    """Return the path of the file with the node's own certificate, which may not exist."""
     return Path(config.certificate).expanduser() if config.certificate else home / CERTIFICATE
 
 
 async def save_renewals(context: DaemonContext) -> None:
     """Copy each renewal from the store to the certificate file, which earlier releases read."""
-    path = _certificate_path(context.config, context.home)
+    path = certificate_path(context.config, context.home)
+    if context.me in context.node.trust.policy.adopted and not await trio.Path(path).exists():
+        return
     with context.driver.subscribe(_is_renewal) as renewals:
         while (sealed := context.node.trust.policy.certificate) is not None:
             try:
@@ -70,7 +62,9 @@ def check_policy(
     *,
     any_time: bool = False,
 ) -> None:
-    """Check that other nodes would accept this node's certificate. An open mesh needs none.
+    """Check that other nodes would accept this node's certificate.
+
+    A node without an operator needs none, and an adopted node must start whatever its site.
 
     Args:
         any_time: Whether to accept a certificate that is not valid at `now`. A node that has run
@@ -81,7 +75,7 @@ def check_policy(
         MeshError: If the certificate is missing, untrusted, not valid at `now`, or for another
             site. The message gives the command that issues a new one.
     """
-    if policy.open:
+    if policy.open or me in policy.adopted:
         return
     how = f"ask an operator to run: meshd operator sign {me}" + (
         f" --site {site!r}" if site else ""
@@ -167,6 +161,7 @@ def trust_status(trust: Trust, now: Instant) -> TrustStatus:
             for operator in policy.operators
         ],
         allow=list(policy.allow),
+        adopted=list(policy.adopted),
         certificate=shown,
         revoked={operator: list(serials) for operator, serials in trust.revoked.items()},
         revoked_tokens=trust.revoked_tokens.unexpired(now),

@@ -15,6 +15,7 @@ from meshd.orbits.sky.booked_passes import RUNNING_OUT_NS
 from meshd.orbits.sky.expiry import NOTICE_NS, Expiry, describe_expiries, expiries
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.timescale import format_time
+from protocols.certificate import ELEMENTS
 from protocols.types import MINUTE, Instant
 
 SOON_NS = 10 * MINUTE
@@ -27,7 +28,10 @@ def sky_problems(context: DaemonContext) -> Iterator[Problem]:
     if source is None:
         return
     now = context.clock.now()
-    authority = "--publish" if context.node.trust.policy.open else "--operator FOLDER"
+    trust = context.node.trust
+    own = trust.certificates.get(context.me)
+    may_publish = trust.policy.open or (own is not None and ELEMENTS in own.roles)
+    authority = "--publish" if may_publish else "--operator FOLDER"
     advice = f"publish newer orbits: meshd elements FILE --at TIME {authority}"
     for is_over, message in describe_expiries(expiring_orbits(source, now), now):
         yield Problem("orbit-expired" if is_over else "orbit-expiring", message, advice)

@@ -28,6 +28,9 @@ from protocols.types import SECOND, Instant, NodeId
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
+OPERATOR = ".operator"
+"""Name of the folder, beside the homes, of an operator that lasts only as long as the fleet."""
+
 HANDSHAKES_MAX = 32
 """Maximum number of concurrent handshakes in a fleet that runs a demo (admission control).
 
@@ -104,6 +107,7 @@ class DaemonFleet:
         """Delete all homes, and `folder` if it is then empty. The daemons must have ended."""
         for name in self._tasks:
             shutil.rmtree(self.home(name), ignore_errors=True)
+        shutil.rmtree(self.folder / OPERATOR, ignore_errors=True)
         with suppress(OSError):
             self.folder.rmdir()
 
@@ -171,7 +175,7 @@ async def open_fleet(
 async def open_working_fleet(
     shared: DaemonEnvironment, folder: Path | None = None, keep: bool = False
 ) -> AsyncIterator[DaemonFleet]:
-    """Open a fleet as `open_fleet` does, and run its worker pool meanwhile.
+    """Open a fleet as `open_fleet` does, with an operator of its own, and run its worker pool.
 
     Raises:
         MeshError: The first error of any of its tasks, instead of an exception group.
@@ -183,6 +187,7 @@ async def open_working_fleet(
     )
     try:
         async with trio.open_nursery() as nursery, open_fleet(shared, folder, keep) as fleet:
+            shared.operator = fleet.folder / OPERATOR
             await nursery.start(shared.pool.run)
             yield fleet
             nursery.cancel_scope.cancel()

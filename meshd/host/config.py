@@ -7,6 +7,7 @@ variables, `config.toml` in the daemon's home, and the defaults.
 from __future__ import annotations
 
 import os
+import stat
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -20,6 +21,7 @@ from meshd.base.child_python import python_command
 from meshd.base.intake.documents import (
     DocumentError,
     ParsedDocument,
+    edit_toml,
     parse_toml,
 )
 from meshd.base.intake.key_faults import KeyFault, KeyPath, shape_faults
@@ -28,6 +30,7 @@ from meshd.base.names import did_you_mean
 from meshd.base.units import parse_duration, parse_mebibytes
 from meshd.core.storage import Retention
 from meshd.host.adapters.address import host_and_port, split_address
+from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.home_age import predates_sandbox
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.setting_units import AGES, RETENTION_MAX_NS, respell_units
@@ -211,8 +214,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     addresses are loopback addresses.
     """
     trust: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
-    """The `operator.toml` file of each operator to trust. If there are none, any node may join the
-    mesh.
+    """The `operator.toml` file of each operator to trust. By default, a daemon trusts the operator
+    of its own certificate, and without one it is certified by the user's personal operator.
     """
     certificate: Text = ""
     """Path of this node's certificate. Defaults to `node.cert` in the daemon's home."""
@@ -272,8 +275,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     those of its own operator. Such an operator can then grant itself `manage` here.
     """
     public_jobs: bool = False
-    """Whether any libp2p client that knows a job's full id may read its status and results, even in
-    a closed mesh.
+    """Whether any libp2p client that knows a job's full id may read its status and results, and
+    any blob whose CID it knows, without a token.
     """
     log_json: bool = False
     """Whether to write `daemon.log` as JSON lines instead of plain text."""
@@ -437,8 +440,6 @@ def _check_announced(address: str) -> None:
 
 
 def _api_faults(config: Config) -> Iterator[str]:
-    if not config.trust:
-        yield "--api needs an operator to issue its access tokens: name one with --trust"
     if not config.api.startswith(("127.", "localhost:", "[::1]:")):
         yield (
             f"--api {config.api} is open to other machines, and capabilities would travel in the "
@@ -453,6 +454,31 @@ def read_settings(home: Path) -> dict[str, Any]:
         InputError: "bad-config" if the file cannot be read or is not valid TOML.
     """
     return _read_file(home).data
+
+
+def write_settings(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Update config.toml atomically and return the entries that actually changed.
+
+    A value of None removes its key.
+
+    Raises:
+        MeshError: "unwritable-file" if the file cannot be written.
+    """
+    before = read_settings(home)
+    path = (home / FILE).resolve()
+    changed = {key: value for key, value in changes.items() if before.get(key) != value}
+    if not changed:
+        return {}
+    try:
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.touch(mode=0o600)
+        os.close(os.open(path, os.O_WRONLY))  # Fail now if the file is read-only.
+        text = edit_toml(read_user_settings(path), changed)
+        mode = stat.S_IMODE(path.stat().st_mode)
+    except OSError as error:
+        raise unwritable_error(path, error) from None
+    write_atomically(path, text.encode(), mode)
+    return changed
 
 
 def _read_file(home: Path) -> ParsedDocument:

@@ -28,7 +28,7 @@ SITE_ROW = RowKind("site/", decode_count, RowPolicy.SOFT_STATE, int)
 NODE_SITES_MAX = 16_384
 """Maximum number of nodes whose sites are remembered. The least recently used are forgotten."""
 
-_NODE_ID = re.compile(rb"12D3KooW[1-9A-HJ-NP-Za-km-z]{44}")
+NODE_ID = re.compile(rb"12D3KooW[1-9A-HJ-NP-Za-km-z]{44}")
 """The pattern of a node id: an Ed25519 public key as a libp2p peer id in base 58."""
 
 
@@ -87,7 +87,7 @@ class NodeSites:
 
     def glue_for(self, payload: bytes, ends: tuple[NodeId, NodeId]) -> tuple[Glue, ...]:
         """Return the known sites of the nodes that a payload mentions, other than its two ends."""
-        nodes = (NodeId(found.decode()) for found in dict.fromkeys(_NODE_ID.findall(payload)))
+        nodes = (NodeId(found.decode()) for found in dict.fromkeys(NODE_ID.findall(payload)))
         sites = ((node, self.get(node)) for node in nodes if node not in ends)
         glue = tuple(Glue(tag_of(node), site) for node, site in sites if site is not None)
         return glue[:GLUE_MAX]

@@ -46,11 +46,15 @@ def key_seed(seed: int, name: str) -> bytes:
 def node_id(seed: int, name: str) -> NodeId:
     """Return the libp2p peer id of the named node.
 
-    The id is the same under every driver, because it decides which end of a link dials and how ties
-    are broken.
+    The order of ids is the same under every driver, because it decides which end of a link dials
+    and how ties are broken.
     """
-    key = Ed25519PrivateKey.from_private_bytes(key_seed(seed, name))
-    return node_id_of(key.public_key().public_bytes_raw())
+    return node_id_from(key_seed(seed, name))
+
+
+def node_id_from(key: bytes) -> NodeId:
+    """Return the libp2p peer id of a 32-byte Ed25519 private key."""
+    return node_id_of(Ed25519PrivateKey.from_private_bytes(key).public_key().public_bytes_raw())
 
 
 def signer_of(scheme: SignatureScheme, seed: int, name: str, node: NodeId) -> Signer:

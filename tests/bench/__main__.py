@@ -66,6 +66,7 @@ from tests.bench import (
 )
 from tests.bench.benchmark_page import MarkdownConsole, write_section
 from tests.bench.measure import hardware, show_rows
+from tests.user_data import isolate_user_data
 
 
 def _show_routes(console: Console) -> None:
@@ -190,4 +191,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    isolate_user_data()
     main()

@@ -84,7 +84,7 @@ def test_a_key_that_others_may_read_is_not_used(acme: Path) -> None:
     code, out, err = operator(acme, "sign", NODE)
     assert code == 1 and "[key-permissions]" in err
     assert "PRIVATE" not in out + err
-    assert meshd("operator", "show").err.endswith("[no-operator]\n")
+    assert meshd("operator", "show", XDG_DATA_HOME=str(acme.parent)).err.endswith("[no-operator]\n")
 
 
 @pytest.mark.long
@@ -114,11 +114,14 @@ def test_a_daemon_without_a_certificate_names_the_command_that_signs_it(
     assert key not in run.err
 
 
-def test_open_mode_is_reported_by_log_status_and_doctor(daemons: Homes) -> None:
-    assert daemons.facts["dave"]["open"] is True
-    assert "OPEN MODE" in (daemons["dave"] / "daemon.log").read_text()
-    assert "OPEN: any node is trusted" in meshd("status", home=daemons["dave"]).out
-    assert "warn  trust: OPEN MODE" in meshd("doctor", home=daemons["dave"]).out
+def test_a_daemon_without_settings_is_closed_by_the_personal_operator(daemons: Homes) -> None:
+    assert daemons.facts["dave"]["open"] is False
+    assert "warning" not in (daemons["dave"] / "daemon.log").read_text()
+    assert "personal; certified" in meshd("status", home=daemons["dave"]).out
+    assert daemons.id("dave") in [
+        row["node"] for row in meshd("operator", "show", "--json").json["certificates"]
+    ]
+    assert "ok    trust: certified" in meshd("doctor", home=daemons["dave"]).out
 
 
 @pytest.mark.long

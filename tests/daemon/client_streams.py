@@ -2,19 +2,36 @@
 
 from __future__ import annotations
 
+import time
+from pathlib import Path
 from typing import Any
 
 import trio
 
+from meshd.daemon.api import auth
 from meshd.daemon.daemon import Daemon
+from meshd.host.adapters.certificate_authority import CertificateAuthority
+from meshd.host.adapters.personal_operator import personal_folder
 from protocols.blob import Chunk
-from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get
+from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get, Permit
 from protocols.join import JOIN_PROTOCOL, Join
-from protocols.types import NodeId
+from protocols.types import HOUR, Instant, NodeId
 from tests.host.adapters.client_harness import call
 
 STRANGER = NodeId("12D3KooWStranger")
 """The peer id of the test client, which is not a member of the mesh."""
+
+
+def personal_token(home: Path, now: Instant | None = None) -> str:
+    """Return a token for jobs and blobs from the personal operator of a home."""
+    seed = CertificateAuthority.open(personal_folder(home)).seed()
+    return auth.grant(seed, auth.CapabilityBounds((now or time.time_ns()) + HOUR), auth.WORK)
+
+
+async def ask_with_token(daemon: Daemon, *messages: Any) -> Any:
+    """Send a request like `ask`, with a new token from the daemon's personal operator."""
+    token = personal_token(daemon.home, daemon.shared.clock.now())
+    return await ask(daemon, Permit(token), *messages)
 
 
 async def ask(daemon: Daemon, *messages: Any, peer: NodeId = STRANGER) -> Any:

@@ -18,6 +18,7 @@ from meshd.daemon.api.schema.jobs import SubmitJobRequest
 from meshd.host.adapters.identity import write_key
 from meshd.host.config import Config
 from tests.daemon.conftest import open_daemons, until
+from tests.user_data import isolate_user_data
 
 STORES = Path(__file__).parent / "earlier"
 """Directory with one SQL dump of a daemon's store for each release."""
@@ -69,5 +70,6 @@ async def _write(version: str, folder: Path) -> None:
 
 
 if __name__ == "__main__":
+    isolate_user_data()
     with tempfile.TemporaryDirectory(prefix="ms-") as folder:
         trio.run(_write, sys.argv[1], Path(folder))

@@ -31,9 +31,12 @@ from protocols.client import (
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
 from tests import patience
-from tests.daemon.client_streams import ask
+from tests.daemon import client_streams
+from tests.daemon.client_streams import ask_with_token as ask
 from tests.daemon.conftest import DaemonGroup
 from tests.host.adapters.client_harness import chunks
+
+pytestmark = pytest.mark.tokens
 
 
 async def put(daemon: Daemon, data: bytes) -> Cid:
@@ -93,6 +96,23 @@ async def test_a_daemon_that_accepts_no_jobs_accepts_no_blobs(group: DaemonGroup
     assert await ask(daemon, Get(cid, 1, 2)) == Chunk(cid, 1, 4, b"er")
     assert await daemon.api.jobs.all(ListJobsRequest()) == []
     assert daemon.blobs.cids() == (cid,)
+
+
+@pytest.mark.parametrize("lacks_library", [False, True])
+async def test_a_client_without_a_token_gets_nothing_and_is_told_why(
+    group: DaemonGroup, monkeypatch: pytest.MonkeyPatch, lacks_library: bool
+) -> None:
+    if lacks_library:
+        monkeypatch.setattr(
+            "meshd.daemon.access.guard.missing_packages", lambda: ["biscuit-python"]
+        )
+    daemon = await group.up("a")
+    cid = daemon.blobs.put(b"here")
+    spec = JobSpec("", "onnx", (ShardSpec(cid),), model=cid)
+    for messages in ([Submit("", spec)], chunks(b"more"), [Get(cid, 0, 4)]):
+        refusal = await client_streams.ask(daemon, *messages)
+        assert refusal.code == "no-capability"
+        assert ("biscuit-python" if lacks_library else "meshd operator grant") in refusal.message
 
 
 ABSENT = cid_of(b"not put")

@@ -18,6 +18,7 @@ from playwright.sync_api import Browser, Page
 from meshd.client import Job, Mesh
 from tests.cli.conftest import meshd
 from tests.dashboard.browser import chromium, click, daemon, serving, under_sky, visit, wait
+from tests.user_data import isolate_user_data
 
 FOLDER = Path(__file__).parents[2] / "docs" / "pictures"
 SIZE = {"width": 1_180, "height": 740}
@@ -108,6 +109,7 @@ def take_overview(name: str, scratch: Path) -> None:
 
 
 if __name__ == "__main__":
+    isolate_user_data()
     with chromium() as opened, tempfile.TemporaryDirectory() as folder:
         take_million(opened, Path(folder))
         if sys.argv[1:] != ["million"]:

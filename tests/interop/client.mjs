@@ -15,8 +15,10 @@ export class Refused extends Error {
 
 export class Client {
   #connection
+  #permit
 
-  constructor (connection) {
+  constructor (connection, token) {
+    this.#permit = ['permit', token]
     this.#connection = connection
   }
 
@@ -74,6 +76,7 @@ export class Client {
   async nonsense (protocol, bytes) {
     const stream = await this.#connection.newStream(protocol)
     const frames = new Frames(stream)
+    await frames.write(frame(pack(this.#permit)))
     await frames.write(bytes)
     await frames.end()
     const answer = await frames.hear()
@@ -98,7 +101,7 @@ export class Client {
   }
 
   async #send (frames, messages) {
-    for (const message of messages) await frames.write(frame(pack(message)))
+    for (const message of [this.#permit, ...messages]) await frames.write(frame(pack(message)))
     await frames.end()
   }
 }

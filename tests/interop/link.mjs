@@ -28,8 +28,8 @@ export class Peer {
   #links = new Set()
   #sequence = 0
 
-  constructor (key, node, name, addresses) {
-    Object.assign(this, { key, node, name, addresses, pairs: new Pairs(key) })
+  constructor (key, node, name, addresses, certificate) {
+    Object.assign(this, { key, node, name, addresses, certificate, pairs: new Pairs(key) })
   }
 
   // Take a link that stands, dialled or not, and greet.
@@ -38,7 +38,7 @@ export class Peer {
     this.#links.add(link)
     link.ended.finally(() => this.#links.delete(link))
     await link.ready
-    await this.#say(['presence', this.name, '', this.addresses, null])
+    await this.#say(['presence', this.name, '', this.addresses, null, this.certificate, [], 0, ['v4']])
     const standing = [...this.#links].map((each) => [tagOf(each.remote, ''), each.delay])
     await this.#say(['links', standing, []])
     return link
@@ -139,9 +139,9 @@ export class Link {
     const hops = [[this.#peer.node, at]]
     const life = [at, at + 30_000_000_000n, 64]
     const head = [id, source, destination, port, ...life, durable, 1]
-    const mac = this.#peer.pairs.mac(destination, head, payload)
+    const { nonce: mac, sealed } = this.#peer.pairs.encrypt(source, destination, head, payload)
     const rest = [...life, hops, [], durable, 1, mac]
-    await this.say(['packet', id, source, destination, port, payload, ...rest])
+    await this.say(['packet', id, source, destination, port, sealed, ...rest])
     const about = ([packet, hop]) => packet === id && hop === hops.length
     const answered = () => this.accepted.find(about) ?? this.refused.find(about)
     const [, , code] = await this.#peer.until(answered, `custody of ${id}`)
@@ -158,9 +158,9 @@ export class Link {
   }
 
   async #hello (answers) {
-    const { node, name } = this.#peer
+    const { node, name, certificate } = this.#peer
     const at = answers === 0n ? this.#sentAt : now()
-    await this.say(['hello', VERSION, node, name, '', '', true, at, answers])
+    await this.say(['hello', VERSION, node, name, '', '', true, at, answers, certificate])
   }
 
   async hear_hello (version, node, name, sky, policy, standing, sentAt, answers) {
@@ -188,12 +188,13 @@ export class Link {
   }
 
   async hear_packet (...fields) {
-    const [id, source, destination, port, payload, ...rest] = fields
+    const [id, source, destination, port, sealed, ...rest] = fields
     const [sentAt, expiresAt, limit, hops, , durable, priority, mac] = rest
     await this.say(['accepted', id, hops.length])
     if (destination !== this.#peer.node) return // no relay
     const head = [id, source, destination, port, sentAt, expiresAt, limit, durable, priority]
-    if (!this.#peer.pairs.mac(source, head, payload).equals(mac)) return
+    const payload = this.#peer.pairs.open(source, destination, head, sealed, mac)
+    if (payload === null) return
     const about = { source, durable, hops: hops.map(([node]) => node) }
     if (port !== 'parcel') return this.#arrive({ id, port, payload, ...about })
     const [, parts] = unpack(payload)

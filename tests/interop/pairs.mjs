@@ -1,11 +1,14 @@
-// "Source authentication" in section 3 of docs/reference/protocol.md: the key that two nodes have in common.
+// "Source authentication" and "Encryption" in section 3 of docs/reference/protocol.md: the keys that two nodes have in common.
 import {
-  createCipheriv, createHash, createHmac, createPrivateKey, createPublicKey, diffieHellman, hkdfSync
+  createCipheriv, createDecipheriv, createHash, createHmac, createPrivateKey, createPublicKey,
+  diffieHellman, hkdfSync, randomBytes
 } from 'node:crypto'
 import { peerIdFromString } from '@libp2p/peer-id'
 import { pack } from './wire.mjs'
 
 const DOMAIN = Buffer.from('meshd/packet/1\n')
+const NONCE_BYTES = 15
+const TAG_BYTES = 16
 const P = 2n ** 255n - 19n
 // What stands before 32 bytes of an X25519 key in PKCS 8 and SPKI (RFC 8410).
 const SECRET = Buffer.from('302e020100300506032b656e04220420', 'hex')
@@ -47,12 +50,42 @@ export class Pairs {
     return code.digest().subarray(0, 16)
   }
 
+  encrypt (source, destination, head, payload) {
+    const nonce = randomBytes(NONCE_BYTES)
+    const key = this.#packetKey(destination, source, destination, nonce)
+    const cipher = createCipheriv('aes-256-gcm', key, nonce.subarray(0, 12))
+    cipher.setAAD(Buffer.concat([DOMAIN, pack(head)]))
+    return { nonce, sealed: Buffer.concat([cipher.update(payload), cipher.final(), cipher.getAuthTag()]) }
+  }
+
+  // The payload of a packet for this node, or null if the packet is forged.
+  open (source, destination, head, sealed, mac) {
+    if (mac.length !== NONCE_BYTES) return this.mac(source, head, sealed).equals(mac) ? sealed : null
+    const key = this.#packetKey(source, source, destination, mac)
+    const cipher = createDecipheriv('aes-256-gcm', key, mac.subarray(0, 12))
+    cipher.setAAD(Buffer.concat([DOMAIN, pack(head)])).setAuthTag(sealed.subarray(-TAG_BYTES))
+    try {
+      return Buffer.concat([cipher.update(sealed.subarray(0, -TAG_BYTES)), cipher.final()])
+    } catch {
+      return null
+    }
+  }
+
+  #packetKey (other, source, destination, nonce) {
+    const info = `meshd/payload/1\n${source}\n${destination}`
+    const key = Buffer.from(hkdfSync('sha256', this.#sharedWith(other), '', info, 32))
+    return createHmac('sha256', key).update(nonce).digest()
+  }
+
   #keyWith (node) {
+    return Buffer.from(hkdfSync('sha256', this.#sharedWith(node), '', DOMAIN, 64))
+  }
+
+  #sharedWith (node) {
     if (!this.#keys.has(node)) {
       const der = Buffer.concat([PUBLIC, montgomery(peerIdFromString(node).publicKey.raw)])
       const publicKey = createPublicKey({ key: der, format: 'der', type: 'spki' })
-      const shared = diffieHellman({ privateKey: this.#secret, publicKey })
-      this.#keys.set(node, Buffer.from(hkdfSync('sha256', shared, '', DOMAIN, 64)))
+      this.#keys.set(node, diffieHellman({ privateKey: this.#secret, publicKey }))
     }
     return this.#keys.get(node)
   }

@@ -5,7 +5,7 @@ import { readFile, writeFile } from 'node:fs/promises'
 import { createInterface } from 'node:readline'
 import { noise } from '@libp2p/noise'
 import { yamux } from '@libp2p/yamux'
-import { generateKeyPair } from '@libp2p/crypto/keys'
+import { generateKeyPairFromSeed } from '@libp2p/crypto/keys'
 import { identify } from '@libp2p/identify'
 import { ping } from '@libp2p/ping'
 import { tcp } from '@libp2p/tcp'
@@ -16,7 +16,7 @@ import { LINK, Peer } from './link.mjs'
 import { frame, now, pack, unpack } from './wire.mjs'
 
 const given = JSON.parse(process.argv[2])
-const key = await generateKeyPair('Ed25519')
+const key = await generateKeyPairFromSeed('Ed25519', Buffer.from(given.seed, 'hex'))
 const host = await createLibp2p({
   privateKey: key,
   addresses: { listen: ['/ip4/127.0.0.1/tcp/0'] },
@@ -27,7 +27,8 @@ const host = await createLibp2p({
 })
 const me = host.peerId.toString()
 const listening = host.getMultiaddrs()[0].toString()
-const peer = new Peer(key, me, 'js', [listening.replace(/\/p2p\/.*/, '')])
+const certificate = given.certificate.map((part) => Buffer.from(part, 'hex'))
+const peer = new Peer(key, me, 'js', [listening.replace(/\/p2p\/.*/, '')], certificate)
 
 const tell = (step, facts) => console.log(JSON.stringify({ step, ...facts }))
 
@@ -38,7 +39,7 @@ await host.handle(LINK, async (stream, connection) => {
 
 const near = multiaddr(given.near)
 const connection = await host.dial(near)
-const client = new Client(connection)
+const client = new Client(connection, given.token)
 
 const steps = {
   async ping () {

@@ -8,6 +8,7 @@ The peer is written from docs/reference/protocol.md alone.
 from __future__ import annotations
 
 import json
+import secrets
 import shutil
 import subprocess
 import threading
@@ -24,6 +25,8 @@ import pytest
 from meshd.client.connection import Client
 from meshd.demo.digits_job import labels_of, load_digits
 from meshd.examples import DIGITS
+from meshd.host.adapters.identity import Identity
+from meshd.host.adapters.trust_files import read_certificate
 from tests import patience
 from tests.cli.conftest import MESHD, meshd
 from tests.patience import until
@@ -47,7 +50,7 @@ def missing() -> str:
     return ""
 
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
+pytestmark = [pytest.mark.tokens, pytest.mark.skipif(bool(missing()), reason=missing())]
 
 
 @dataclass
@@ -113,7 +116,14 @@ def scene(line: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) -> It
     images = load_digits(DIGITS).images
     for path, part in zip(inputs, np.array_split(images, SHARDS), strict=True):
         np.save(path, part)
+    seed = secrets.token_bytes(32)
+    signed = meshd("operator", "sign", Identity.from_seed(seed).node_id, "-o", f"{folder}/js.cert")
+    assert signed.code == 0, signed.err
+    sealed = read_certificate(folder / "js.cert")
     given = {
+        "seed": seed.hex(),
+        "certificate": [sealed.certificate.hex(), sealed.signature.hex()],
+        "token": meshd("operator", "grant").out.strip(),
         "near": facts["near"]["addresses"][0],
         "far": facts["far"]["id"],
         "nodes": NAMES,
@@ -178,7 +188,7 @@ def test_refusals_are_the_codes_of_the_page(scene: Scene) -> None:
     }
 
 
-def test_job_of_a_stranger_runs_and_its_results_are_fetched(scene: Scene) -> None:
+def test_job_of_a_client_runs_and_its_results_are_fetched(scene: Scene) -> None:
     told = scene.peer.step("job")
     assert (told["state"]["status"], told["state"]["delivered"]) == ("completed", SHARDS)
     assert (told["again"], told["shards"]) == ("from-js", [0, 1])

@@ -25,6 +25,7 @@ from tests.instants.instant_scenes import SCENARIOS as SWEPT_SCENARIOS
 from tests.long.runner import Runner, Step
 from tests.odd_peers.scene import TYPES as ALTERED_TYPES
 from tests.scheduler.replication import raft_searches
+from tests.user_data import isolate_user_data
 
 ROOT = Path(__file__).parents[2]
 
@@ -147,4 +148,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    isolate_user_data()
     sys.exit(main())

@@ -19,7 +19,8 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
 from protocols import features, record
 from protocols.bounds import Epoch
-from protocols.forward import Hop, Packet, authentic
+from protocols.cipher import encrypt_packet
+from protocols.forward import Hop, Packet
 from protocols.gossip import Records
 from protocols.guard import AppendRows, Row
 from protocols.job import Bid
@@ -153,7 +154,7 @@ def test_later_fields_of_a_packet_pass_a_relay_and_its_restart() -> None:
     tail = b"\xcd\x00\x07"  # 7, as no encoder here would write it
     world.kill("c")
     assert a_sends_b(
-        world, encode([*decode(encode(authentic(packet, a.authenticate))), msgspec.Raw(tail)])
+        world, encode([*decode(encode(encrypt_packet(packet, a.cipher))), msgspec.Raw(tail)])
     )
     world.kill("b")
     world.start("b", "c")

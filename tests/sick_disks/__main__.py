@@ -23,6 +23,7 @@ from tests.sick_disks.trials import (
     promised_outcome,
     run_cell,
 )
+from tests.user_data import isolate_user_data
 
 LEGEND = """\
 Each cell gives the seconds until the work ended, on daemons and (in the simulator).
@@ -81,4 +82,5 @@ def _print_tables(texts: dict[Cell, str], rows: list[str]) -> None:
 
 
 if __name__ == "__main__":
+    isolate_user_data()
     sys.exit(main())

@@ -27,6 +27,7 @@ from tests.soak.cycles import cycles
 from tests.soak.hosts import hosts
 from tests.soak.kills import kills
 from tests.soak.shards import shards
+from tests.user_data import isolate_user_data
 
 TRIALS = ("churn", "cycles", "kills", "hosts", "shards")
 USUAL = TRIALS[:4]
@@ -90,4 +91,5 @@ def _passes(trial: str, options: argparse.Namespace, console: Console) -> bool:
 
 
 if __name__ == "__main__":
+    isolate_user_data()
     main()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
-from protocols.certificate import SignedCertificate
+from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.types import NodeId
 
 OPERATORS_MAX = 64
@@ -30,8 +31,8 @@ class Operator:
 class TrustPolicy:
     """The configuration that determines which nodes a daemon trusts.
 
-    With no `operators` the mesh is open, as in a laboratory: every node is trusted without a
-    certificate.
+    With no `operators`, nodes need no certificates. A daemon then has an allow list, and only a
+    simulated node may have neither.
     """
 
     operators: tuple[Operator, ...] = ()
@@ -39,6 +40,12 @@ class TrustPolicy:
     """If not empty, the only nodes that may be neighbours. This applies in an open mesh too."""
     certificate: SignedCertificate | None = None
     """The certificate that this node presents to other nodes, or None if it has none."""
+    adopted: Mapping[NodeId, SignedCertificate] = field(default_factory=dict)
+    """The certificates of the nodes that were in the mesh before it had an operator.
+
+    Each counts for its node whether or not the node presents it, so that the node can run the
+    previous release. It expires and is revoked like any other.
+    """
 
     @property
     def open(self) -> bool:
@@ -54,6 +61,21 @@ class TrustPolicy:
 
     def trusts(self, operator: NodeId) -> bool:
         return any(known.id == operator for known in self.operators)
+
+    def certificate_for(
+        self, node: NodeId, shown: SignedCertificate | None
+    ) -> SignedCertificate | None:
+        """Return the unverified certificate that counts for a node which presents `shown`."""
+        adopted = self.adopted.get(node)
+        if adopted is None or (shown and self.trusts(decode_certificate(shown).operator)):
+            return shown
+        return adopted
+
+    def with_adoption(self, adoption: TrustPolicy, me: NodeId) -> TrustPolicy:
+        """Return the policy of the node `me` with the operator and the nodes of an adoption."""
+        added = (each for each in adoption.operators if not self.trusts(each.id))
+        policy = replace(self, operators=(*self.operators, *added), adopted=adoption.adopted)
+        return replace(policy, certificate=policy.certificate_for(me, self.certificate))
 
     def owner_of(self, satellite: str) -> NodeId | None:
         """Return the operator that owns a satellite, or None unless exactly one operator

@@ -165,7 +165,12 @@ class Trust:
         return ""
 
     def operator_of(self, node: NodeId) -> NodeId | None:
-        """Return the operator that certified a node, or None if the node is unknown or excluded."""
+        """Return the operator that certified a node, or None if the node is unknown or excluded.
+
+        Without operators the result is always None, so all nodes count as those of one operator.
+        """
+        if self.policy.open:
+            return None
         if node == self._me and self.policy.certificate is not None:
             return NodeId(decode_certificate(self.policy.certificate).operator)
         known = self._certificates.get(node)
@@ -256,6 +261,7 @@ class Trust:
             case StatementAccepted(author=author, body=TokenRevocation() as revocation):
                 self.revoked_tokens.add(author, revocation)
             case StatementAccepted(author=author, body=Presence(certificate=sealed)):
+                sealed = self._certificate_for(author, sealed)
                 if sealed is not None and author != self._me:
                     self._remember(author, decode_certificate(sealed))
             case _:
@@ -323,6 +329,17 @@ class Trust:
 
     # --- checks -----------------------------------------------------------------------------------
 
+    def _certificate_for(
+        self, node: NodeId, shown: SignedCertificate | None
+    ) -> SignedCertificate | None:
+        """Return the certificate that counts for a node.
+
+        This node's own covers the statements that it has stored before it was certified.
+        """
+        if shown is None and node == self._me:
+            return self.policy.certificate
+        return self.policy.certificate_for(node, shown)
+
     def _valid_certificate(
         self, sealed: SignedCertificate | None, node: NodeId, now: Instant
     ) -> Certificate:
@@ -332,6 +349,7 @@ class Trust:
             ProtocolError: The certificate is missing, not authentic, revoked, or not valid at
                 `now`.
         """
+        sealed = self._certificate_for(node, sealed)
         certificate = verify_certificate(sealed, node, self.policy, self._verifier)
         return self._require_valid(certificate, now)
 
@@ -353,6 +371,7 @@ class Trust:
             ProtocolError: As for `_valid_certificate`.
         """
         known = self._certificates.get(node)
+        sealed = self._certificate_for(node, sealed)
         embedded = verify_certificate(sealed, node, self.policy, self._verifier)
         if known and renews(known, embedded) and not invalid_reason(known, now, self._revoked):
             return known
@@ -376,7 +395,7 @@ class Trust:
             return
         elif isinstance(body, Presence):
             certificate = self._valid_certificate(body.certificate, author, now)
-            if certificate.site != body.site:
+            if certificate.site != body.site and author not in self.policy.adopted:
                 message = f"{author} says it is {body.site!r}, and is certified as "
                 raise ProtocolError("site-mismatch", message + repr(certificate.site))
             self._remember(author, certificate)
@@ -401,6 +420,7 @@ class Trust:
         """Check that an outage schedule comes from the node that it is about, or its operator.
 
         An open mesh has no operators, so any node acts as one, as it does for orbital elements.
+        Adopted nodes keep that right among themselves, so that their schedules stay in force.
 
         Raises:
             ProtocolError: The schedule is invalid, or `author` may not publish it.
@@ -411,7 +431,11 @@ class Trust:
         if self.policy.open:
             return
         certificate = self._embedded_certificate(schedule.certificate, schedule.node, now)
-        if author not in (schedule.node, certificate.operator) or certificate.site != schedule.site:
+        if author in self.policy.adopted and schedule.node in self.policy.adopted:
+            self._embedded_certificate(None, author, now)
+        elif (
+            author not in (schedule.node, certificate.operator) or certificate.site != schedule.site
+        ):
             message = f"only {schedule.node} itself or its operator may plan its outages"
             raise ProtocolError("not-entitled", message)
 

@@ -84,12 +84,14 @@ class AccessPolicy:
     """The settings and the knowledge of a daemon on which its decisions rest."""
 
     issuers: Collection[NodeId]
-    """The operators whose tokens count here. There are none in an open mesh."""
+    """The operators whose tokens count here. There are none while a node has no operator."""
     is_revoked: Callable[[NodeId, str], bool]
     """A function that returns whether an operator has revoked the token with some id."""
     accepts_remote_jobs: bool
     has_public_jobs: bool
     """Whether any libp2p client that knows a job's full id may read its status and results."""
+    token_obstacle: str = ""
+    """The reason why the daemon can accept no token at all, or "" if it can."""
 
 
 def decide(query: AccessQuery, policy: AccessPolicy, now: Instant) -> None:
@@ -138,7 +140,7 @@ def _owns(principal: Principal, target: OwnedObject) -> bool:
 
 
 def _check_may_exec(principal: Principal, policy: AccessPolicy) -> None:
-    """Demand a token with `manage`, even from a caller whose other jobs need none."""
+    """Demand a token with `manage`, even from a resident program, whose other jobs need none."""
     if "manage" not in principal.rights:
         message = "a command beside a resident program needs the permission manage"
         raise MeshError("capability-refused", message)
@@ -168,11 +170,11 @@ def _needs_no_token(query: AccessQuery, policy: AccessPolicy) -> bool:
         return False
     if "read" in query.rule.permissions:
         is_submitter = any(each.is_of_client for each in query.objects)
-        return is_submitter or policy.has_public_jobs or not policy.issuers
+        return is_submitter or policy.has_public_jobs
     if not policy.accepts_remote_jobs:
         message = "this daemon takes no work from others; it must run with --accept-jobs yes"
         raise MeshError("remote-not-allowed", message)
-    return not policy.issuers
+    return False
 
 
 def _check_token(principal: Principal, policy: AccessPolicy) -> None:
@@ -180,7 +182,9 @@ def _check_token(principal: Principal, policy: AccessPolicy) -> None:
     if capability is None:
         if not principal.rights:
             message = "this request needs a capability (an access token) from an operator"
-            raise MeshError("no-capability", message)
+            how = "grant" if principal.client else "admit"
+            advice = policy.token_obstacle or f"`meshd operator {how}` issues one"
+            raise MeshError("no-capability", f"{message}; {advice}")
     elif capability.operator not in policy.issuers:
         message = (
             "this capability is from another operator than the daemon's own; use a daemon of that "

@@ -13,6 +13,8 @@ from weakref import WeakValueDictionary
 
 import trio
 
+from meshd.base.distribution import missing_package, missing_packages
+from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.access.decision import (
     AccessPolicy,
     AccessQuery,
@@ -58,6 +60,7 @@ class AccessGuard:
             trust.is_token_revoked,
             context.config.accepts_remote_jobs,
             context.config.public_jobs,
+            _token_obstacle(trust.policy),
         )
         self._locks: WeakValueDictionary[Hashable, trio.Lock] = WeakValueDictionary()
         self.ready = trio.Event()
@@ -245,6 +248,13 @@ class AccessGuard:
         if capability is not None and query.rule.subject and "read" not in query.rule.permissions:
             self._context.owners.learn_name(query.principal.user, capability.label)
             self._context.owners.learn_name(capability.id, capability.label)
+
+
+def _token_obstacle(policy: TrustPolicy) -> str:
+    """Return the reason why a daemon can accept no token at all, or "" if it can."""
+    if "biscuit-python" in missing_packages():
+        return missing_package("biscuit-python").message
+    return "this node has no operator yet, so run `meshd doctor` there" if policy.open else ""
 
 
 async def _ask_granted_service(handler: Handler, arguments: dict[str, Any]) -> Any:

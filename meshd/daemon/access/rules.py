@@ -206,7 +206,8 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
     AccessRule((*_READ_OWN, "submit"), "job"): ("libp2p Status",),
     AccessRule((*_READ_OWN, "submit"), "result"): ("libp2p Result",),
     AccessRule(("put",)): ("libp2p Chunk",),
-    AccessRule(is_public=True): ("libp2p Get", "libp2p Join"),
+    AccessRule((*_READ_OWN, "submit")): ("libp2p Get",),
+    AccessRule(is_public=True): ("libp2p Join",),
 }
 """The requests to which each rule applies."""
 

@@ -75,9 +75,10 @@ class ClientsApi:
         """Return the requested range of a blob as ordered chunks, always at least one.
 
         Raises:
-            MeshError: An error of `BlobsApi.get`.
+            MeshError: If the client may not read blobs, or with an error of `BlobsApi.get`.
         """
-        self._guard.authenticate("", caller.peer)
+        await self._guard.ready.wait()
+        self._guard.authenticate(caller.permit, caller.peer)
         self._guard.check(rule_of("libp2p Get"))
         blob = await self._blobs.get(request.cid, request.offset, request.length, CHUNK_BYTES_MAX)
         offsets = itertools.count(request.offset, CHUNK_BYTES_MAX)

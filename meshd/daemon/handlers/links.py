@@ -76,6 +76,19 @@ _FAILURES = (
 )
 """Codes of the notes by which the node reports that an attempt to connect has failed."""
 
+_INVITATION = (
+    "to join a mesh, run `meshd operator invite` on one of its machines, and give the token to "
+    "`meshd up --join TOKEN` on the new node"
+)
+"""Advice for two nodes that have no operator in common."""
+
+_HOW_TO_JOIN = {
+    "no-certificate": _INVITATION,
+    "not-trusted": _INVITATION,
+    "not-allowed": "add the id to that list, or see how `meshd doctor` there replaces the list",
+}
+"""Advice for each refusal of a node that has not been let in."""
+
 
 class LinksApi:
     """The handlers that create and remove standing links and measure round trips to other nodes."""
@@ -391,4 +404,8 @@ def _connect_failure(address: str, failures: list[Note]) -> MeshError:
         message = f"the limit of {note.fields['max']} standing links is reached; disconnect one"
         return MeshError(note.code, message)
     code = str(note.fields.get("code", note.code))
-    return MeshError(code, str(note.fields.get("message", "")) or f"{address}: {code}")
+    message = str(note.fields.get("message", "")) or f"{address}: {code}"
+    reason = message.partition(":")[0] if code == REFUSED else code
+    return MeshError(
+        code, f"{message}; {_HOW_TO_JOIN[reason]}" if reason in _HOW_TO_JOIN else message
+    )

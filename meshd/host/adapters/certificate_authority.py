@@ -24,8 +24,8 @@ from meshd.core.trust.revoked_certificates import (
 from meshd.core.trust.revoked_tokens import revocation_statement
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.identity import Identity, load, load_or_create
-from protocols.bounds import REVOKED_MAX
-from protocols.certificate import Certificate, CertificateRevocation, SignedCertificate
+from protocols.bounds import NANOSECONDS_MAX, REVOKED_MAX
+from protocols.certificate import ELEMENTS, Certificate, CertificateRevocation, SignedCertificate
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.record import Body, Record, Statement, sign
 from protocols.types import HOUR, Duration, Instant, NodeId
@@ -46,6 +46,21 @@ SERIALS = range(1, (1 << 40) - (1 << 20))
 """The serial numbers of new certificates.
 
 The wire format ends at 2^40. Release 0.6.0 counts on from a folder's highest, so it is left room.
+"""
+
+
+class CertificateTerms(NamedTuple):
+    """The roles that a new certificate grants, and the period for which it is valid."""
+
+    roles: tuple[str, ...]
+    begin: Instant
+    lifetime_ns: Duration
+
+
+PERSONAL_TERMS = CertificateTerms((ELEMENTS,), 0, NANOSECONDS_MAX)
+"""The default terms of a personal operator, which are valid at every time that a clock can show.
+
+Nobody who never chose certificates is then locked out by an expiry, an epoch or a wrong clock.
 """
 
 
@@ -76,6 +91,8 @@ class IssuedCertificates(msgspec.Struct, frozen=True):
     sequence: int = 0
     """The sequence number of the last gossip statement that the operator signed."""
     certificates: tuple[IssuedCertificate, ...] = ()
+    is_personal: bool = False
+    """Whether a daemon has created the operator unasked, so that it issues `PERSONAL_TERMS`."""
 
 
 class SignedRevocations(NamedTuple):
@@ -107,13 +124,16 @@ class CertificateAuthority:
         return self._identity.node_id
 
     @classmethod
-    def init(cls, folder: Path, name: str, satellites: tuple[str, ...]) -> CertificateAuthority:
+    def init(
+        cls, folder: Path, name: str, satellites: tuple[str, ...], *, is_personal: bool = False
+    ) -> CertificateAuthority:
         """Create a folder with a new operator key, a trust file and an empty certificate record.
 
         Args:
             folder: The folder to create or use.
             name: The operator's display name.
             satellites: Patterns for the names of the operator's satellites, for the trust file.
+            is_personal: Whether this is a user's personal operator.
 
         Raises:
             MeshError: "operator-exists" if the folder already has a key, or "unwritable-file".
@@ -126,7 +146,7 @@ class CertificateAuthority:
             identity = load_or_create(folder / KEY)
         except OSError as error:
             raise unwritable_error(folder, error) from None
-        authority = cls(folder, identity, IssuedCertificates(name))
+        authority = cls(folder, identity, IssuedCertificates(name, is_personal=is_personal))
         card = {"id": identity.node_id, "name": name, "satellites": satellites}
         write_atomically(folder / CARD, format_toml({"operator": [card]}).encode(), 0o644)
         authority._keep(authority.book)
@@ -168,21 +188,33 @@ class CertificateAuthority:
     def certify(
         self, node: NodeId, site: str, roles: tuple[str, ...], begin: Instant, lifetime_ns: Duration
     ) -> tuple[SignedCertificate, IssuedCertificate]:
-        """Issue a certificate for a node, and return it together with the operator's record of it.
+        """Issue a certificate for a node, and return it with the operator's record of it."""
+        return self.certify_all({node: site}, roles, begin, lifetime_ns)[0]
 
-        The certificate is valid for `lifetime_ns` from `begin`. It is recorded on disk before it is
-        signed. Its serial number is random, so that two copies of the folder do not issue the same.
+    def certify_all(
+        self,
+        sites: Mapping[NodeId, str],
+        roles: tuple[str, ...],
+        begin: Instant,
+        lifetime_ns: Duration,
+    ) -> list[tuple[SignedCertificate, IssuedCertificate]]:
+        """Issue a certificate for each node at its site, and return each with its record.
+
+        They are valid for `lifetime_ns` from `begin`, and are recorded on disk before they are
+        signed. Serial numbers are random, so that two copies of the folder do not issue the same.
         """
-        check_claims(site, roles)
         taken = {issued.serial for issued in self.book.certificates}
-        serial = secrets.choice(SERIALS)
-        while serial in taken:
-            serial = secrets.choice(SERIALS)
-        issued = IssuedCertificate(serial, node, site, roles, begin, begin + lifetime_ns)
-        certificates = (*self.book.certificates, issued)
-        self._keep(msgspec.structs.replace(self.book, certificates=certificates))
-        plain = Certificate(node, self.id, roles, site, begin, begin + lifetime_ns, serial)
-        return seal(plain, self._identity.sign), issued
+        end = begin + lifetime_ns
+        new = []
+        for node, site in sites.items():
+            check_claims(site, roles)
+            while (serial := secrets.choice(SERIALS)) in taken:
+                pass
+            taken.add(serial)
+            new.append(IssuedCertificate(serial, node, site, roles, begin, end))
+        self._keep(msgspec.structs.replace(self.book, certificates=(*self.book.certificates, *new)))
+        plain = (Certificate(n.node, self.id, roles, n.site, begin, end, n.serial) for n in new)
+        return list(zip((seal(each, self._identity.sign) for each in plain), new, strict=True))
 
     def renew(self, serials: Mapping[int, Duration], begin: Instant) -> list[SignedCertificate]:
         """Sign renewals, which keep the serial number, node, site and roles of their certificates.

@@ -14,6 +14,7 @@ import msgspec
 
 from meshd.base.intake.documents import (
     DocumentError,
+    format_toml,
     parse_toml,
 )
 from meshd.base.intake.key_faults import KeyFault, KeyPath
@@ -29,6 +30,15 @@ from protocols.types import NodeId
 CERTIFICATE = "node.cert"
 """The name of the node's certificate file in its home folder, unless the settings give another."""
 
+OWN_OPERATOR = "own-operator.toml"
+"""Name of the trust file that a daemon writes for the operator of its own certificate."""
+
+ALLOWED = "allowed-nodes.toml"
+"""Name of the trust file that a daemon writes for a home that was open in an earlier release."""
+
+ADOPTED = "adopted.toml"
+"""Name of the file from `meshd operator adopt`, which a daemon reads if it is in its home."""
+
 HEAD = "meshd certificate"
 """The first line of a certificate file, which identifies the file type."""
 
@@ -42,6 +52,49 @@ class _Operator(msgspec.Struct, forbid_unknown_fields=True):
 class _TrustFile(msgspec.Struct, forbid_unknown_fields=True):
     operator: tuple[_Operator, ...] = ()
     allow: tuple[str, ...] = ()
+
+
+class _AdoptionFile(msgspec.Struct, forbid_unknown_fields=True):
+    trust: str
+    """The text of the operator's trust file."""
+    certificates: dict[str, str]
+    """The text of each node's certificate file, by the node's id."""
+
+
+def is_automatic(file: str, home: Path) -> bool:
+    """Return whether a daemon has written a trust file for this home, perhaps before it moved."""
+    path = Path(file).expanduser()
+    is_here = path.parent.resolve() == home.resolve() or not os.access(path, os.F_OK)
+    return path.name in (OWN_OPERATOR, ALLOWED) and is_here
+
+
+def adoption_text(trust: str, certificates: Mapping[NodeId, SignedCertificate]) -> str:
+    """Format an operator's trust file and its nodes' certificates as the text of `ADOPTED`."""
+    texts = {node: certificate_text(sealed) for node, sealed in certificates.items()}
+    comment = f"Copy this file to {ADOPTED} in the home of each node. It contains no secret."
+    return format_toml({"trust": trust, "certificates": texts}, [comment])
+
+
+def read_adoption(path: Path) -> TrustPolicy | None:
+    """Return the operator and the adopted nodes in a file, or None if there is no such file.
+
+    Raises:
+        InputError: "bad-trust", "bad-certificate" or "unreadable-file".
+    """
+    if not path.exists():
+        return None
+    try:
+        file = parse_toml(read_user_settings(path), str(path)).convert(_AdoptionFile)
+    except DocumentError as error:
+        raise InputError("bad-trust", f"{error}; meshd operator adopt writes this file") from None
+    policy = parse_trust({str(path): file.trust})
+    if policy.open or not file.certificates:
+        raise InputError("bad-trust", f"{path} is incomplete; copy it to this node again")
+    adopted = {
+        parse_node_id(node): _parse_certificate(text, f"the entry of {node} in {path}")
+        for node, text in file.certificates.items()
+    }
+    return replace(policy, adopted=adopted)
 
 
 def read_trust(paths: tuple[str, ...], certificate: Path | None) -> TrustPolicy:
@@ -71,7 +124,7 @@ def parse_trust(texts: Mapping[str, str]) -> TrustPolicy:
     for path, text in texts.items():
         file = _parse_file(path, text)
         if not (file.operator or file.allow):
-            message = f"{path} names no operator, so the mesh would be open to all"
+            message = f"{path} names no operator and allows no node"
             raise InputError("bad-trust", f"{message}; meshd operator init writes such a file")
         for entry in file.operator:
             node = parse_node_id(entry.id)
@@ -111,7 +164,11 @@ def read_certificate(path: Path) -> SignedCertificate:
     Raises:
         InputError: "bad-certificate" or "unreadable-file".
     """
-    head, _, body = read_user_settings(path).strip().partition("\n")
+    return _parse_certificate(read_user_settings(path), str(path))
+
+
+def _parse_certificate(text: str, source: str) -> SignedCertificate:
+    head, _, body = text.strip().partition("\n")
     try:
         if head.strip() != HEAD:
             raise ValueError(f"it does not begin with {HEAD!r}")
@@ -120,7 +177,7 @@ def read_certificate(path: Path) -> SignedCertificate:
         )
         decode_certificate(sealed)
     except (ValueError, binascii.Error, msgspec.DecodeError, ProtocolError) as error:
-        raise InputError("bad-certificate", f"{path} holds no certificate: {error}") from None
+        raise InputError("bad-certificate", f"{source} holds no certificate: {error}") from None
     return sealed
 
 

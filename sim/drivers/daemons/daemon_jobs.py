@@ -9,12 +9,11 @@ from meshd.orbits.sky import parse_duration
 from meshd.scheduler.jobs.identity import identity_of
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
-from protocols.types import JobId
+from protocols.types import JobId, NodeId
 from sim.drivers.daemons.commands import DaemonGroup, UploadJob
 from sim.drivers.daemons.daemon_requests import DaemonRequests
 from sim.drivers.job_actions import JobActions, JobFiles
 from sim.drivers.mesh import Mesh
-from sim.engine.identity import node_id
 from sim.outcomes.job_answers import StartWatcher, submission_of
 from sim.outcomes.recorder import JobLog
 from sim.scenario.actions import Cancel, Remove, Retry, Submit
@@ -27,8 +26,13 @@ class DaemonJobClient:
     """Performs the timeline actions that are requests about jobs."""
 
     def __init__(
-        self, mesh: Mesh, group_of: Callable[[str], DaemonGroup], requests: DaemonRequests
+        self,
+        mesh: Mesh,
+        group_of: Callable[[str], DaemonGroup],
+        requests: DaemonRequests,
+        id_of: Callable[[str], NodeId],
     ) -> None:
+        self._id_of = id_of
         self._mesh = mesh
         self._group_of = group_of
         self._requests = requests
@@ -43,7 +47,7 @@ class DaemonJobClient:
 
     async def _submit(self, action: Submit) -> str:
         mesh = self._mesh
-        origin = node_id(mesh.seed, action.source)
+        origin = self._id_of(action.source)
         files = self._actions.files_for(action)
         spec = await self._upload(files)
         if isinstance(spec, MeshError):

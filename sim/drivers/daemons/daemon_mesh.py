@@ -45,7 +45,6 @@ from sim.drivers.daemons.daemon_jobs import DaemonJobClient
 from sim.drivers.daemons.daemon_operator import DaemonOperator
 from sim.drivers.daemons.daemon_requests import DaemonRequests
 from sim.engine.host import SkewedClock
-from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation, packets_so_far
 from sim.outcomes.outcome import JobOutcome, LetterOutcome, Outcome, PacketOutcome
 from sim.outcomes.power import power_counters
@@ -90,7 +89,12 @@ class DaemonMesh(ABC):
     driver = ""
 
     def __init__(
-        self, scenario: Scenario, setting: Topology, seed: int, nursery: trio.Nursery
+        self,
+        scenario: Scenario,
+        setting: Topology,
+        seed: int,
+        nursery: trio.Nursery,
+        id_of: Callable[[str], NodeId],
     ) -> None:
         self.seed = seed
         self.start = scenario.start
@@ -106,7 +110,7 @@ class DaemonMesh(ABC):
         self.on_killed: Callable[[str], None] = lambda name: None
         """A callback for each daemon that is about to be killed."""
         self.requests = DaemonRequests(self, self._group_of, nursery)
-        self._id = {name: node_id(seed, name) for name in self.names}
+        self._id = {name: id_of(name) for name in self.names}
         self._by_id = {node: name for name, node in self._id.items()}
         self._ids = {
             name: PacketIds(node, PacketLabel.SIMULATED_APPLICATION)
@@ -131,7 +135,7 @@ class DaemonMesh(ABC):
             Ping: self._send,
             Post: self._post,
             Publish: self._publish_file,
-            **DaemonJobClient(self, self._group_of, self.requests).table,
+            **DaemonJobClient(self, self._group_of, self.requests, self._id.__getitem__).table,
             **self._operator.table,
             Start: lambda action: self._start_and_connect(as_names(action.nodes)),
             Kill: self._kill,

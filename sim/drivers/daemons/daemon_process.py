@@ -22,7 +22,7 @@ from meshd.core import LetterKept, LetterSettled, Note, PayloadArrived, PayloadL
 from meshd.daemon.daemon import Daemon
 from meshd.daemon.driver import Notification
 from meshd.daemon.up import first_error, write_log
-from meshd.demo.fleet import HeldClock, open_fleet
+from meshd.demo.fleet import OPERATOR, HeldClock, open_fleet
 from meshd.host.adapters.log_file import LogFile
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
@@ -83,7 +83,10 @@ class DaemonProcess:
             options = replace(options, allow_commands=setup.allow_commands)
             pool = _worker_pool(setup, setting)
             await nursery.start(pool.run)
-            environment = RealEnvironment(setup.seed, clock, nursery, setting, options, pool)
+            environment = RealEnvironment(
+                setup.seed, clock, nursery, setting, options, pool, setup.keys
+            )
+            environment.operator = Path(setup.homes_folder) / OPERATOR
             async with open_fleet(environment, Path(setup.homes_folder)) as fleet:
                 group = LocalDaemonGroup(
                     scenario, setting, environment, fleet, self._on_notification

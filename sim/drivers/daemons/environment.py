@@ -19,6 +19,7 @@ import trio.lowlevel
 from meshd.base.names import some_names
 from meshd.core import Event
 from meshd.core.ports import ClockPort, WorkerPort
+from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.context import LightDelay
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import ContactPlanner, PlanSource
@@ -36,7 +37,7 @@ from sim.drivers.daemons.commands import SetClockSkew, SetImpairment, SetPartiti
 from sim.drivers.daemons.shard_workers import MixedWorkers
 from sim.drivers.daemons.simulated_transport import SimulatedNetwork, SimulatedTransport
 from sim.engine.host import SkewedClock
-from sim.engine.identity import key_seed, node_id
+from sim.engine.identity import key_seed, node_id_from
 from sim.engine.links import SILENCE_NS
 from sim.engine.medium import CABLE_RATE_BPS, CABLE_RATES_BPS, Medium, impairment_between
 from sim.engine.modelled_shards import ModelledWorkers
@@ -94,7 +95,11 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         return self._ends[name]
 
     def node_id_of(self, name: str) -> NodeId:
-        return node_id(self.run_seed, name)
+        return node_id_from(self.key_of(name))
+
+    def key_of(self, name: str) -> bytes:
+        """Return the private key of the named daemon."""
+        return key_seed(self.run_seed, name)
 
     def add_hosts(
         self,
@@ -160,7 +165,7 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
     def identity(self, daemon: Daemon) -> Identity:
         path = daemon.home / "identity.key"
         if not path.exists():
-            write_key(path, key_seed(self.run_seed, daemon.name))
+            write_key(path, self.key_of(daemon.name))
         return load_or_create(path)
 
     def seed(self, daemon: Daemon) -> int:
@@ -199,6 +204,10 @@ class SimulatedEnvironment(ExperimentEnvironment):
         """Return a cipher with seeded nonces, because packets are part of a run's trace."""
         nonces = random_stream(self.run_seed, daemon.name, "nonces", self._lives[daemon.name])
         return PairwiseCipher(daemon.identity, nonces.randbytes)
+
+    def trust(self, daemon: Daemon) -> TrustPolicy:
+        """Let in every node, as the heap driver does. No stranger can reach a simulated socket."""
+        return TrustPolicy()
 
     def address_of(self, name: str) -> str:
         """Return the multiaddr, including the peer id, on which the named daemon listens."""
@@ -248,8 +257,10 @@ class RealEnvironment(ExperimentEnvironment):
         setting: Topology,
         options: EnvironmentOptions,
         pool: WorkerPool,
+        keys: Mapping[str, bytes],
     ) -> None:
         super().__init__(seed, clock, pool, setting.plan, options)
+        self._keys = keys
         self.add_hosts(setting.names, setting.cables, setting.cable_rates_bps)
         self._has_orbits = setting.sky is not None
         self._held_clock = clock
@@ -260,6 +271,9 @@ class RealEnvironment(ExperimentEnvironment):
         self.laboratory.scripted_faults = self._describe_faults
         self._cables = setting.cables
         self.laboratory.scripted_cables = self._faulty_cables
+
+    def key_of(self, name: str) -> bytes:
+        return self._keys[name]
 
     def now(self) -> Instant:
         return self.clock.now()

@@ -36,6 +36,8 @@ class ProcessSetup(msgspec.Struct, frozen=True, tag=True):
     homes_folder: str
     """The folder in which the process creates the homes of its daemons."""
     seed: int
+    keys: dict[str, bytes]
+    """The private key of each daemon, by name."""
     speed: float
     """The rate of mission time relative to real time."""
     logs_folder: str

@@ -9,8 +9,9 @@ and frames are delayed by their light time.
 from __future__ import annotations
 
 import os
+import secrets
 import tempfile
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from subprocess import PIPE
@@ -41,6 +42,7 @@ from sim.drivers.daemons.process_channel import (
 )
 from sim.drivers.daemons.real_options import RealTimeOptions
 from sim.drivers.mesh import Mesh
+from sim.engine.identity import node_id, node_id_from
 from sim.outcomes.outcome import LATENESS_COUNTER, Outcome
 from sim.scenario.actions import (
     Action,
@@ -188,8 +190,9 @@ class RealMesh(DaemonMesh):
         nursery: trio.Nursery,
         speed: float,
         homes: Path,
+        keys: Mapping[str, bytes],
     ) -> None:
-        super().__init__(scenario, setting, seed, nursery)
+        super().__init__(scenario, setting, seed, nursery, lambda name: node_id_from(keys[name]))
         self.clock = HeldClock(scenario.start, speed)
         self.homes = homes
         """The temporary folder that holds the home of each daemon."""
@@ -344,15 +347,27 @@ async def open_mesh(
     logs = str(options.logs or "")
     with tempfile.TemporaryDirectory(prefix="meshd-real-", ignore_cleanup_errors=True) as homes:
         folder = str(setting.folder)
-        setup = ProcessSetup(scenario, folder, homes, seed, speed, logs, options.allow_commands)
+        keys = secret_keys(seed, setting.names)
+        setup = ProcessSetup(
+            scenario, folder, homes, seed, keys, speed, logs, options.allow_commands
+        )
         async with trio.open_nursery() as nursery:
-            mesh = RealMesh(scenario, setting, seed, nursery, speed, Path(homes))
+            mesh = RealMesh(scenario, setting, seed, nursery, speed, Path(homes), keys)
             async with open_daemon_processes(count, setup, mesh.recorder.record) as mesh.groups:
                 await mesh.launch()
                 if options.on_homes:
                     options.on_homes(mesh.homes)
                 yield mesh
             nursery.cancel_scope.cancel()
+
+
+def secret_keys(seed: int, names: Sequence[str]) -> dict[str, bytes]:
+    """Return random private keys for daemons on real sockets, whose ids sort like the seed's.
+
+    Anybody can derive the keys of a seed, and could then join the mesh as one of its nodes.
+    """
+    keys = sorted((secrets.token_bytes(32) for _ in names), key=node_id_from)
+    return dict(zip(sorted(names, key=lambda name: node_id(seed, name)), keys, strict=True))
 
 
 def check_possible(scenario: Scenario, options: RealTimeOptions) -> None:

@@ -43,7 +43,9 @@ class SimulatedMesh(DaemonMesh):
         environment: SimulatedEnvironment,
         fleet: DaemonFleet,
     ) -> None:
-        super().__init__(scenario, setting, environment.run_seed, fleet.nursery)
+        super().__init__(
+            scenario, setting, environment.run_seed, fleet.nursery, environment.node_id_of
+        )
         self.environment = environment
         self.fleet = fleet
         environment.add_hosts(setting.names, setting.cables, setting.cable_rates_bps)

@@ -175,8 +175,8 @@ _REQUESTS = {
     ),
     "read manage infer work narrowed": ("GET /v1/models/{model}",),
     "grant": ("libp2p Submit", "libp2p Chunk"),
-    "read manage work grant narrowed": ("libp2p Status", "libp2p Result"),
-    " ".join(CALLERS): ("libp2p Get", "libp2p Join"),
+    "read manage work grant narrowed": ("libp2p Status", "libp2p Result", "libp2p Get"),
+    " ".join(CALLERS): ("libp2p Join",),
 }
 
 ALLOWED = {request: set(who.split()) for who, requests in _REQUESTS.items() for request in requests}

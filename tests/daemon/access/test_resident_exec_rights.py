@@ -25,23 +25,17 @@ EXEC = SLEEP | {"beside": "fire", "guardians": 1, "retries": 0, "placement": {"n
 FIRE = ProgramIdentity("fire-0123456789abcdef", "fire")
 
 
-@pytest.mark.parametrize(
-    ("principal", "route"),
-    [
-        (Principal(user=FIRE.user, program=FIRE), "POST /v1/jobs"),
-        (Principal(client="a client without a token"), "libp2p Submit"),
-    ],
-)
-def test_a_caller_whose_other_jobs_need_no_token_is_refused(principal, route) -> None:
-    open_mesh = AccessPolicy((), lambda *_: False, accepts_remote_jobs=True, has_public_jobs=True)
+def test_a_program_whose_other_jobs_need_no_token_is_refused() -> None:
+    principal, route = Principal(user=FIRE.user, program=FIRE), "POST /v1/jobs"
+    policy = AccessPolicy((), lambda *_: False, accepts_remote_jobs=True, has_public_jobs=True)
     spec = msgspec.convert(SLEEP, JobSpec)
     plain, beside = (
         AccessQuery(principal, rule_of(route), work=RequestedWork.from_spec("", each))
         for each in (spec, msgspec.structs.replace(spec, beside="fire"))
     )
-    decide(plain, open_mesh, 0)
+    decide(plain, policy, 0)
     with pytest.raises(MeshError, match="needs the permission manage"):
-        decide(beside, open_mesh, 0)
+        decide(beside, policy, 0)
 
 
 @pytest.mark.long

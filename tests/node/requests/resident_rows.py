@@ -177,7 +177,7 @@ async def exec_beside_a_resident_that_is_being_removed(mesh):
     return await exec_on(mesh, "b")
 
 
-@row("no-candidates", "older than 0.10.0; upgrade it")
+@row("no-candidates", "upgrade it, or leave it out")
 async def exec_on_a_node_that_is_too_old(mesh):
     done(await start(mesh))
     mesh.patch(Directory, "is_too_old", lambda *_: True)

@@ -30,7 +30,7 @@ class DaemonIdentity(msgspec.Struct):
     addresses: list[str]
     """The multiaddrs that the daemon announces for other nodes to dial."""
     open: bool
-    """Whether the mesh is open: no operator is trusted, so nodes need no certificate."""
+    """Whether no operator is trusted, so that only `allow` keeps strangers out."""
 
 
 class LatticeSummary(msgspec.Struct):
@@ -131,6 +131,8 @@ class TrustStatus(msgspec.Struct):
     """Serial numbers of revoked certificates, by operator id."""
     revoked_tokens: dict[str, list[str]] = {}
     """Ids of the revoked access tokens that have not expired yet, by operator id."""
+    adopted: list[str] = []
+    """Ids of the nodes of `meshd operator adopt`, which need not present their certificates."""
 
 
 class MemberCounts(msgspec.Struct):

@@ -1,0 +1,75 @@
+"""The findings of `meshd doctor` that say what to install on each node with this release.
+
+They also work with a daemon of the previous release, so that they can be read before any upgrade.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from typing import Any
+
+from meshd.base.names import some_names
+from meshd.cli.finding import Finding
+from meshd.cli.output import format_count
+from meshd.client.connection import Client
+from protocols.features import V11, sandbox_in
+from protocols.types import NodeId
+
+
+def upgrade_findings(client: Client, status: dict[str, Any]) -> Iterator[Finding]:
+    """Yield the steps that a mesh without an operator, or with nodes to upgrade, still needs."""
+    nodes = client.get("/v1/nodes")
+    if status["trust"]["open"]:
+        yield from _adoption(client, status, nodes)
+    yield from _resident_sandboxes(client, nodes)
+
+
+def _adoption(
+    client: Client, status: dict[str, Any], nodes: list[dict[str, Any]]
+) -> Iterator[Finding]:
+    """Print the command that certifies every node which this one knows or remembers."""
+    from meshd.host.adapters.trust_files import ADOPTED
+    from meshd.host.remembered_nodes import RememberedNode, remembered_nodes
+
+    known = dict.fromkeys(map(NodeId, status["trust"]["allow"]), RememberedNode())
+    known |= remembered_nodes(client.home)
+    known |= {row["node"]: RememberedNode(row["name"], row["site"]) for row in nodes}
+    words = [f"{node}={each.site}" if each.site else node for node, each in known.items()]
+    names = ", ".join(sorted(each.name or node for node, each in known.items()))
+    found = f"the mesh has no operator, and {format_count(len(known), 'known node')}: {names}"
+    advice = (
+        "run the command below once, without any stranger and with every node that it lacks "
+        f"(`meshd id` prints a node's id), and copy {ADOPTED} into the home of each node when you "
+        "upgrade it"
+    )
+    command = shlex.join(["meshd", "operator", "adopt", *sorted(words)])
+    yield Finding("trust", "warning", found, advice, (command,))
+    sites = {each.site for each in known.values()} - {""}
+    if status["plan"] is not None and (vacant := status["plan"]["sites"] - len(sites)) > 0:
+        found = f"no node is known at {format_count(vacant, 'site')} of the constellation"
+        yield Finding("trust", "warning", found, "add any that runs there, or it is locked out")
+
+
+def _resident_sandboxes(client: Client, nodes: list[dict[str, Any]]) -> Iterator[Finding]:
+    """Name the resident programs whose nodes will confine them further after their upgrade."""
+    levels = {
+        row["node"]: sandbox_in(row["features"]) for row in nodes if V11 not in row["features"]
+    }
+    if not levels:
+        return
+    upgraded = {row["node"] for row in nodes} - levels.keys()
+    for program in client.get("/v1/residents"):
+        names = [
+            each["node_name"]
+            for each in program["nodes"]
+            if each["node"] not in upgraded and levels.get(each["node"]) != "strict"
+        ]
+        if names:
+            found = (
+                f"once {some_names(names)} is upgraded, {program['name']} can reach neither the "
+                "network nor the files and devices there"
+            )
+            advice = "if it needs them, run these there after the installation and before the start"
+            commands = ("meshd config set sandbox basic", "meshd config set share PATH[:rw] ...")
+            yield Finding("upgrade", "warning", found, advice, commands)

@@ -1,0 +1,64 @@
+"""Finds the nodes that a home remembers, whether or not its daemon runs."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from meshd.core.rows import prefix_of
+from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE
+from meshd.host.adapters.store import read_rows
+from meshd.network.forwarding.ended_links import REMOVED_ROW
+from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
+from meshd.routing.node_sites import NODE_ID
+from meshd.scheduler.jobs.ledger import LEDGER_ROW
+from protocols.errors import UNREADABLE, MeshError
+from protocols.record import Presence
+from protocols.types import NodeId
+
+_NOT_MEMBERS = (LEDGER_ROW.prefix, REMOVED_ROW.prefix, REVOKED_ROW.prefix)
+"""The kinds of row whose keys name clients, disconnected nodes or operators."""
+
+
+class RememberedNode(NamedTuple):
+    """The name and the site of a node, each of which is "" if it is not known."""
+
+    name: str = ""
+    site: str = ""
+
+
+def remembered_nodes(home: Path) -> dict[NodeId, RememberedNode]:
+    """Return the nodes of which a home's store has a record, which may include its own.
+
+    These are its recent neighbours, the nodes that it dials, and those with which it has exchanged
+    files, letters or lasting work. A damaged row is skipped, as it is when the daemon starts.
+
+    Raises:
+        MeshError: "store-failed" if the store cannot be read.
+    """
+    nodes: dict[NodeId, RememberedNode] = {}
+    for key, value in _stored_rows(home / STORE).items():
+        if prefix_of(key) == SAVED_ROW.prefix:
+            with suppress(*UNREADABLE):
+                statement = SAVED_ROW.decode(value).statement
+                if isinstance(body := statement.body, Presence):
+                    nodes[NodeId(statement.author)] = RememberedNode(body.name, body.site)
+        elif prefix_of(key) not in _NOT_MEMBERS:
+            for found in NODE_ID.findall(key.encode()):
+                nodes.setdefault(NodeId(found.decode()), RememberedNode())
+    return nodes
+
+
+def _stored_rows(path: Path) -> dict[str, bytes]:
+    if not path.exists():
+        return {}
+    # A read-only connection would leave a new log behind, unless there is one already.
+    mode = "ro" if Path(f"{path.resolve()}-wal").exists() else "rw"
+    try:
+        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode={mode}", uri=True)) as store:
+            has_rows = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'rows'").fetchall()
+            return read_rows(store).rows if has_rows else {}
+    except (sqlite3.Error, UnicodeDecodeError) as error:
+        raise MeshError("store-failed", f"cannot read {path}: {error}; {RESTORE_ADVICE}") from None
