@@ -206,8 +206,9 @@ class RecordAuthorization(Invariant):
     ) -> Certificate | None:
         """Return the decoded certificate if a trusted operator signed it for `node`, or else None.
 
-        The certificate may have expired.
+        The certificate may have expired. An adopted node need not show its own.
         """
+        sealed = sealed or host.config.trust.adopted.get(node)
         if sealed is None:
             return None
         found = msgspec.msgpack.decode(sealed.certificate, type=Certificate)
