@@ -37,6 +37,7 @@ PROGRAM_OPTION_OF_KEY = {
     "limits.output_mb": "--output-size",
     "placement.nodes": "--on",
     "placement.labels": "--label",
+    "placement.operator": "--operator",
     "placement.region": "--region",
     "placement.region.place": "--region",
     "placement.region.radius_km": "--radius-km",
@@ -252,6 +253,15 @@ Labels = Annotated[
     Texts,
     typer.Option("--label", help="Run only on nodes that have this label. Can be repeated."),
 ]
+OperatorName = Annotated[
+    str,
+    typer.Option(
+        "--operator",
+        metavar="NAME",
+        help="Use only nodes of the trusted operator with this name or id, or give any to use "
+        "those of all operators. Default: the operator of this node.",
+    ),
+]
 Region = Annotated[
     str | None,
     typer.Option(
@@ -337,10 +347,11 @@ class NodeOptions:
 
     node: Nodes = None
     label: Labels = None
+    operator: OperatorName = ""
 
     def to_placement(self) -> dict[str, Any]:
         """Return the `placement` table of a job file."""
-        return {"nodes": self.node or [], "labels": self.label or []}
+        return {"nodes": self.node or [], "labels": self.label or [], "operator": self.operator}
 
 
 @dataclass(frozen=True)

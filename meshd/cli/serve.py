@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import typer
 
 from meshd.base.units import parse_mebibytes
+from meshd.cli.job_options import OperatorName, naming_options
 from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
 from meshd.cli.region import Heading, Speed
 from meshd.cli.transfer_progress import TransferProgress
@@ -70,10 +71,6 @@ On = Annotated[
 Labels = Annotated[
     list[str] | None,
     typer.Option("--label", help="Use only nodes that have this label. Can be repeated."),
-]
-Operator = Annotated[
-    str,
-    typer.Option("--operator", help="Use only nodes of the trusted operator with this name or id."),
 ]
 Accelerator = Annotated[
     str,
@@ -233,7 +230,7 @@ def serve(
     home: Home = None,
     json: Json = False,
     label: Labels = None,
-    operator: Operator = "",
+    operator: OperatorName = "",
     accelerator: Accelerator = "",
     spread: Spread = None,
     sunlit: Sunlit = False,
@@ -268,7 +265,8 @@ def _upload_model(
     client: Client, request: dict[str, Any], package_in: Callable[[Path], ModelPackage]
 ) -> dict[str, Any]:
     """Check a request, then package and upload its model, and return the keys that describe it."""
-    client.post("/v1/served/check", **request, kind="onnx", parts=[], memory_mb=1)
+    with naming_options({}, {"placement.operator": "--operator"}):
+        client.post("/v1/served/check", **request, kind="onnx", parts=[], memory_mb=1)
     with scratch_folder(stages_parent()) as scratch:
         package = package_in(scratch)
         if package.fields["kind"] == "chat":

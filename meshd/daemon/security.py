@@ -19,7 +19,7 @@ from meshd.host.adapters.clock import MissionClock
 from meshd.host.adapters.threads import run_in_thread
 from meshd.host.adapters.trust_files import CERTIFICATE, renew_certificate_file
 from meshd.host.config import Config
-from meshd.node.requests.job_admission import trusted_operator
+from meshd.node.requests.job_operator import trusted_operator
 from meshd.orbits.sky.timescale import format_time
 from protocols.certificate import Certificate, decode_certificate
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError

@@ -89,6 +89,7 @@ from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.outputs.predecessors import Predecessors
 from meshd.scheduler.jobs.outputs.publications import Publications
+from meshd.scheduler.jobs.ownership import trusts_others
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -113,6 +114,8 @@ from protocols.features import (
     FILES,
     MODEL,
     NODE_FEATURES,
+    OWN_WORK,
+    SHARED,
     SICK,
     NodeMemory,
     can_decrypt,
@@ -232,6 +235,8 @@ class NodeConfig:
         slot_w = None if craft is None else craft.slot_w(self.work.slots)
         memory = NodeMemory(self.work.memory_mb, self.work.is_memory_configured)
         features = self.features + memory.features + self.budget.features
+        if trusts_others(self.trust):
+            features += (SHARED,) if self.work.foreign else (SHARED, OWN_WORK)
         return Presence(
             self.name, self.site, addresses, idle, certificate, self.labels, slot_w, features
         )

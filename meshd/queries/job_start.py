@@ -98,7 +98,7 @@ def prepare_prediction(
     if sky is None or spec.outputs_of or not needs_pass(context, spec):
         return StartPrediction
     try:
-        placed = resolve_placement(context, spec)
+        placed = spec if retried else resolve_placement(context, spec)
         search = prepare_forecast(context, sky, placed, longest_shard(spec, retried))
     except MeshError:  # The node finds the same fault, and refuses the request.
         return StartPrediction

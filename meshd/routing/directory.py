@@ -15,7 +15,7 @@ from meshd.orbits.geometry import Geometry
 from meshd.routing.node_index import LayeredMap, recency
 from meshd.routing.node_sites import NodeSites
 from protocols.abilities import Ability
-from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE, SICK, commit_s_in
+from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE, SHARED, SICK, commit_s_in
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
@@ -141,6 +141,12 @@ class Directory:
         """
         member = self.members.get(node)
         return None if member is None else self._repeated_at.get(node, member.issued_at)
+
+    @property
+    def is_shared(self) -> bool:
+        """Whether this node trusts several operators. If not, all nodes count as its operator's."""
+        member = self.members.get(self.me)
+        return member is not None and SHARED in member.presence.features
 
     def knows(self, node: NodeId) -> bool:
         """Return whether a node's presence is known, and shows a release that may get work.

@@ -78,6 +78,7 @@ from sim.fuzz.recovery_time import with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_fleet_changes, with_residents
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
+from sim.fuzz.shared_work import with_shared_work
 from sim.fuzz.sick_disks import with_sick_disks
 from sim.fuzz.silences import SILENCE_SEEDS, silence_scenario
 from sim.fuzz.sky_updates import SkyUpdateScenario
@@ -155,6 +156,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     if seed % CLUSTER_FIRST_SEED >= RESIDENTS_FIRST_SEED and seed < CHAIN_SEEDS.start:
         scenario = with_residents(random_stream(seed, "residents"), scenario)
         scenario = with_fleet_changes(random_stream(seed, "fleet changes"), scenario)
+    scenario = with_shared_work(random_stream(seed, "shared work"), scenario)
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,7 @@ import trio
 from msgspec.structs import replace
 
 from meshd.apps.serving.models.package import package_onnx
+from meshd.client import Job, Mesh, Placement
 from meshd.daemon.api.schema.jobs import RemoveJobRequest, SubmitJobRequest
 from meshd.examples import DIGITS
 from meshd.host.config import Config
@@ -32,7 +35,7 @@ async def two_operators(tmp_path: Path):
         theirs = operator(group, "theirs", "B*")
         a = await member(group, "a", ours, theirs, allow_command=True)
         b = await member(group, "b", ours, theirs)
-        c = await member(group, "c", theirs, ours)
+        c = await member(group, "c", theirs, ours, accept_jobs="yes")
         group.join(b, a)
         group.join(c, a)
         await until(lambda: all(len(d.node.router.directory.members) == 3 for d in (a, b, c)))
@@ -42,7 +45,7 @@ async def two_operators(tmp_path: Path):
 async def test_only_our_nodes_end_our_job_and_all_can_say_who_did(two_operators) -> None:
     a, b, c = two_operators
     spec = {"name": "x", "kind": "command", "shards": [{"command": ["sleep", "60"]}]}
-    await a.api.jobs.submit(SubmitJobRequest(spec, id="x"))
+    await a.api.jobs.submit(SubmitJobRequest(spec | {"placement": {"operator": "any"}}, id="x"))
     await until(lambda: all(each.node.scheduler.catalogue.named("x") for each in (b, c)))
     with pytest.raises(MeshError, match="ask that operator to cancel it"):
         await c.api.jobs.cancel("x")
@@ -62,7 +65,7 @@ async def test_only_our_nodes_end_our_job_and_all_can_say_who_did(two_operators)
 
 async def test_another_operator_cannot_stop_our_model(two_operators, monkeypatch) -> None:
     a, _, c = two_operators
-    await serve(a, package_onnx(DIGITS / "digits.onnx"), "digits", on=["c"])
+    await serve(a, package_onnx(DIGITS / "digits.onnx"), "digits", on=["c"], operator="any")
     ours = a.api.models.serving.controllers
     theirs = c.api.models.serving.controllers
     await until(lambda: bool(theirs.groups.by_model))
@@ -76,3 +79,35 @@ async def test_another_operator_cannot_stop_our_model(two_operators, monkeypatch
         theirs.stop("digits")
     assert ours.stop("digits")
     await until(lambda: not theirs.kept)
+
+
+async def test_functions_run_on_their_node_only_if_they_say_so_and_it_agrees(tmp_path) -> None:
+    """Our daemon a runs nothing. Of theirs, c accepts all jobs, and d has `--accept-jobs auto`."""
+
+    def program() -> None:
+        mesh = Mesh(a.home)
+        job = partial(Job, function=os.getenv, items=["MESHD_WORKER_NODE"] * 4)
+        remedy = 'set placement.operator to "any"'
+        with pytest.raises(MeshError, match=remedy):
+            mesh.run(job())
+        with pytest.raises(MeshError, match=remedy):
+            mesh.executor().submit(int).result()
+        with pytest.raises(MeshError, match="d: it would need --accept-jobs yes"):
+            mesh.run(job(placement=Placement(operator="any", nodes=["d"])))
+        assert mesh.run(job(placement=Placement(operator="any"))) == ["c"] * 4
+        with mesh.executor(operator="any") as executor:
+            assert executor.submit(os.getenv, "MESHD_WORKER_NODE").result() == "c"
+        run = partial(meshd, "job", "run", "--home", str(a.home), "--on", "c")
+        assert 'set --operator to "any"' in run("--", "true").err
+        assert run("--operator", "any", "--", "echo", "there").out == "there\n"
+
+    async with open_daemons(Config(epoch=format_time(START)), tmp_path / "homes") as fleet:
+        group = DaemonGroup(fleet)
+        ours = operator(group, "ours", "A*")
+        theirs = operator(group, "theirs", "B*")
+        a = await member(group, "a", ours, theirs, slots=0)
+        for name, accepts in (("c", "yes"), ("d", "auto")):
+            options = {"allow_command": True, "accept_jobs": accepts}
+            group.join(await member(group, name, theirs, ours, **options), a)
+        await until(lambda: len(a.node.router.directory.members) == 3)
+        await trio.to_thread.run_sync(program)

@@ -87,7 +87,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         "no-candidates": (
             "No known node can run the job.",
             "`meshd job explain` gives the reason for each node. Command jobs need "
-            "`--allow-command`, and a shard needs a node with enough slots and memory.",
+            "`--allow-command`, and a shard needs a node with enough slots and memory. "
+            'The nodes of another operator need `placement.operator = "any"`.',
         ),
         "starts-too-late": (
             "No node that may run the job is in its region, or in sunlight, before its deadline.",
@@ -216,7 +217,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Write them as separate files with `-o FOLDER/`.",
         ),
         "remote-not-allowed": (
-            "The daemon does not accept work from other nodes.",
+            "The daemon does not accept work from other nodes, or from those of another operator.",
             "Ask its operator to set `--accept-jobs yes`.",
         ),
     },

@@ -72,7 +72,7 @@ ALWAYS_USED = {
     "reboot": "by down",
     "renew": "lifetime",
     "stream": "size_bytes writes rate_hz",
-    "serve-model": "name on replicas compute stages model_bytes",
+    "serve-model": "name on operator replicas compute stages model_bytes",
     "stop-model": "name",
     "infer": "model count rate_hz size_bytes tokens",
     "map": "count rate_hz compute workers on retries idle stateful",

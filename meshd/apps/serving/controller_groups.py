@@ -158,7 +158,9 @@ class ControllerGroups:
                 return [(node, tombstone.message)]
             if context.me not in term.members:
                 return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
-            is_willing = context.config.accepts_remote_jobs or term.origin == context.me
+            is_foreign = context.node.scheduler.runner.admission.refuses_operator_of(term.origin)
+            is_welcome = context.config.accepts_remote_jobs and not is_foreign
+            is_willing = is_welcome or term.origin == context.me
             if not (state.deployment and is_willing and self._make_room()):
                 return []
             saved = SavedGroup(_parse_deployment(state), term)

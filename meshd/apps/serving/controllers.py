@@ -28,7 +28,8 @@ from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
-from meshd.daemon.security import find_operator
+from meshd.host.adapters.address import in_base58
+from meshd.node.requests.job_operator import resolve_operator
 from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
 from meshd.orbits.sky.sky import Sky
@@ -243,14 +244,15 @@ class ModelControllers:
             raise InputError("bad-service", "a language model has one replica; omit --spread")
         if request.kind == "chat" and request.accelerator not in (ANY_ACCELERATOR, CPU):
             raise InputError("bad-service", "a language model runs on the CPU; omit --accelerator")
-        operator = request.operator and find_operator(request.operator, context.node.trust.policy)
+        named = tuple(map(context.names.find, request.on))
         placement = PlacementSpec(
             labels=tuple(request.labels),
-            operator=operator,
-            nodes=tuple(map(context.names.find, request.on)) if request.over else (),
+            operator=in_base58(request.operator),
+            nodes=named if request.over else (),
             spread=request.spread,
             sunlit=request.sunlit,
         )
+        placement = resolve_operator(context, placement, named)
         return ModelConstraints(placement, request.accelerator, request.only_in_region)
 
     def _check_hosts(self, request: ServeRequest) -> None:

@@ -79,7 +79,7 @@ class ServeRequest(Request, frozen=True):
     labels: Annotated[list[Name], Meta(max_length=32)] = msgspec.field(default_factory=list)
     """The labels that a node must all have in order to host a replica."""
     operator: Name = ""
-    """Name or id of the operator that must have certified a replica's node; empty for any."""
+    """Name or id of the operator that may host the model, or "any"; by default this node's."""
     spread: Literal["", "planes", "operators"] = ""
     """Whether the replicas of a place are spread over orbital planes or over operators."""
     sunlit: bool = False

@@ -14,7 +14,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_outputs import job_outputs
 from meshd.node.requests.job_following import with_predecessor
 from meshd.node.requests.job_lookup import visible_id
-from meshd.scheduler.jobs.coordinator.reuse import can_recall
+from meshd.scheduler.jobs.coordinator.reuse import can_recall, may_recall
 from meshd.scheduler.jobs.coordinator.reuse_forecast import reasons_to_run
 from meshd.scheduler.jobs.following import expand
 from meshd.scheduler.jobs.outputs.predecessors import is_taken
@@ -22,7 +22,7 @@ from meshd.scheduler.jobs.source_names import held_label
 from meshd.scheduler.jobs.states import CachedRun, Following, JobRow, JobStatus
 from protocols.files import OutputFile
 from protocols.jobspec import JobSpec
-from protocols.types import Cid, Instant, NodeId
+from protocols.types import Cid, NodeId
 
 
 async def with_followed_inputs(
@@ -64,17 +64,17 @@ def forecast_reuse(
         input_names=tuple(input_names) or None,
         user=current_submitter.get().user or None,
     )
-    return reasons_to_run(
-        row, context.node.scheduler.catalogue.find, partial(_loss, context, row.deadline)
-    )
+    return reasons_to_run(row, context.node.scheduler.catalogue.find, partial(_loss, context, row))
 
 
-def _loss(context: DaemonContext, deadline: Instant, run: CachedRun) -> str:
+def _loss(context: DaemonContext, row: JobRow, run: CachedRun) -> str:
     """Return why an earlier output cannot be had, as far as this node can tell, or ""."""
     node = context.node
     directory = node.router.directory
-    if not can_recall(directory, node.scheduler.gaps, run.node, deadline, context.clock.now()):
-        name = context.names.name_of(run.node)
+    name = context.names.name_of(run.node)
+    if directory.knows(run.node) and not may_recall(node.scheduler.ownership, row, run.node):
+        return f"its output is on {name}, whose operator the job does not allow"
+    if not can_recall(directory, node.scheduler.gaps, run.node, row.deadline, context.clock.now()):
         return f"its output is on {name}, which is out of reach or runs an earlier release"
     sizes = map(context.blobs.size, (run.output, *(run.out_files or ())))
     return "its output is no longer stored" if run.node == context.me and None in sizes else ""

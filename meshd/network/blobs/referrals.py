@@ -225,8 +225,8 @@ class Referrals:
     ) -> Prediction | None:
         """Return the `_open_route` from a holder to a peer, if both have the same operator."""
         operator = self._operator_of(peer)
-        is_unknown = operator is None and self._operator_of(self._me) is not None
-        if is_unknown or self._operator_of(holder) != operator:
+        is_foreign = operator is None or self._operator_of(holder) != operator
+        if is_foreign and self._router.directory.is_shared:
             return None
         return self._open_route(holder, peer, rate_bps, now)
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from meshd.core import JobRetried, JobSubmitted, ReportJob
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import needs_one_accelerator
+from meshd.node.requests.job_operator import ALLOW_ANY
 from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitForAcceptance, WaitUntil
 from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.acceptance import Durability
@@ -113,8 +114,14 @@ def earlier_submission(context: RequestContext, job: JobId, spec: JobSpec) -> Jo
         chosen = view.row.spec.accelerator if needs_one_accelerator(spec) else spec.accelerator
         again = replace(spec, accelerator=chosen)
         # Release 0.4.0 stored the same job without its reservations.
-        if without_reservations(submitted_spec(view.row)) == without_reservations(again):
+        stored = without_reservations(submitted_spec(view.row))
+        again = without_reservations(again)
+        if stored == again:
             return view
+        if stored == replace(again, placement=replace(again.placement, operator="")):
+            message = f"the job with the id {job} may run on the nodes of any operator"
+            advice = f"{ALLOW_ANY} to repeat it, or choose another id"
+            raise MeshError(JOB_EXISTS, f"{message}; {advice}")
     if known:
         raise MeshError(JOB_EXISTS, f"a different job has the id {job}; choose another id")
     if context.me in scheduler.sink.origins(job).values() and not scheduler.catalogue.named(job):

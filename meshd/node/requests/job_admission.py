@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import chain, islice
 
 import msgspec
@@ -15,10 +16,10 @@ from msgspec.structs import replace
 
 from meshd.base.distribution import RUNTIME_PACKAGES
 from meshd.base.names import some_names
-from meshd.core.trust.policy import TrustPolicy
 from meshd.node.requests.beside import node_for_command
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_following import with_predecessor
+from meshd.node.requests.job_operator import ALLOW_ANY, default_operator, resolve_operator
 from meshd.node.requests.job_reuse import resolve_reuse, reuse_warnings
 from meshd.node.requests.job_sizes import (
     check_sizes,
@@ -36,11 +37,12 @@ from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
     missing_features,
+    refuses_our_work,
 )
 from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.job_keys import beside_faults, check_keys
 from protocols.bounds import SHARDS_MAX
-from protocols.errors import MALFORMED, InputError, MeshError, NotFound
+from protocols.errors import MALFORMED, InputError, MeshError
 from protocols.features import DRAINED, accelerators_in, best_first, features_of, guardian_features
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
 from protocols.platforms import image_platforms_in, pythons_in
@@ -69,7 +71,7 @@ def admit(context: RequestContext, spec: JobSpec, job: str | None = None) -> Job
         InputError: "bad-job" if the job is invalid, or "blob-missing" if a blob is not stored.
         NotFound: If the job names an unknown job or operator.
         MeshError: "no-candidates" if the job must run over a region or in sunlight, but this daemon
-            has no constellation, or if the job names a node that is too old.
+            has no constellation, or if the job names a node that is too old or another operator's.
     """
     spec = resolve_spec(context, spec, job)
     spec = with_predecessor(context, spec, job)
@@ -82,6 +84,14 @@ def admit(context: RequestContext, spec: JobSpec, job: str | None = None) -> Job
     _check_named_nodes(context, spec)
     check_blobs(context.facts.missing_blobs)
     return spec
+
+
+def admit_unplaced(context: RequestContext, spec: JobSpec) -> JobSpec:
+    """Admit a standing job or a resident program, which no node of another operator accepts.
+
+    Such work has no placement. See `admit` for the errors.
+    """
+    return replace(admit(context, spec), placement=spec.placement)
 
 
 def admit_service(context: RequestContext, spec: JobSpec) -> tuple[JobSpec, list[str]]:
@@ -169,6 +179,18 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
         MeshError: "no-candidates" if there are none, or fewer than the job's `verify` setting
             requires. The message says what is lacking.
     """
+    try:
+        return _candidates(context, spec)
+    except MeshError as refusal:
+        if spec.placement.operator and spec.placement.operator == default_operator(context):
+            with suppress(MeshError):
+                anywhere = replace(spec, placement=replace(spec.placement, operator=""))
+                if _candidates(context, anywhere):
+                    refusal.message += f"; to use the nodes of other operators, {ALLOW_ANY}"
+        raise
+
+
+def _candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
     if spec.beside:
         return [node_for_command(context, spec)]
     _check_named_nodes(context, spec)
@@ -261,15 +283,16 @@ def _allowed_nodes(
     """Return the working nodes on which a stage of a job is allowed, or raise "no-candidates"."""
     copies = rule_of(spec.verify).copies
     nodes = list(beacons)
-    refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes, work)
+    router = context.node.router
+    refused = PlacementConstraints(router).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
-    outdated = filter(context.node.router.directory.is_too_old, refused)
-    needs_upgrade = not context.node.roll_calls and any(beacons[node].slots for node in outdated)
+    closed = (n for n in refused if router.directory.is_too_old(n) or refuses_our_work(router, n))
+    needs_change = not context.node.roll_calls and any(beacons[node].slots for node in closed)
     is_short = len(able_nodes) < copies
-    if len(refused) == len(nodes) or (is_short and (features_of(spec) or needs_upgrade)):
+    if len(refused) == len(nodes) or (is_short and (features_of(spec) or needs_change)):
         unable = [node for node in nodes if node not in able_nodes]
         if work.image:  # The platform of a node that runs images says most.
-            unable.sort(key=lambda n: not image_platforms_in(advertised_by(context.node.router, n)))
+            unable.sort(key=lambda n: not image_platforms_in(advertised_by(router, n)))
         some = _example_refusal(context, spec, unable, refused)
         message = (
             f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
@@ -430,14 +453,14 @@ def retirement_warnings(context: RequestContext, risk: str, until: Instant | Non
 
 
 def resolve_placement(context: RequestContext, spec: JobSpec) -> JobSpec:
-    """Resolve a job's operator name to an id, and start an undated moving region now.
+    """Resolve a submitted job's operator, and start an undated moving region now.
 
     Raises:
-        NotFound: "unknown-operator" unless exactly one trusted operator matches.
+        MeshError: An error of `resolve_operator`.
     """
     placement = spec.placement
-    if name := placement.operator:
-        placement = replace(placement, operator=trusted_operator(name, context.node.trust.policy))
+    if not spec.beside:  # Only nodes of this operator have its resident programs.
+        placement = resolve_operator(context, placement, placement.nodes)
     region = placement.region
     if region is not None and region.speed_km_h and not region.at:
         placement = replace(placement, region=replace(region, at=context.clock.now()))
@@ -453,17 +476,3 @@ def drained_nodes(context: RequestContext) -> set[NodeId]:
         if DRAINED in known.presence.features
         and node.membership.verdict(member) not in ("left", "gone")
     }
-
-
-def trusted_operator(name: str, policy: TrustPolicy) -> NodeId:
-    """Return the id of the trusted operator with this name, or this id in base58.
-
-    Raises:
-        NotFound: "unknown-operator" unless exactly one trusted operator matches.
-    """
-    ids = {each.id for each in policy.operators if name in (each.name, each.id)}
-    if len(ids) != 1:
-        known = ", ".join(each.name or each.id for each in policy.operators) or "none"
-        message = f"no operator {name!r} is trusted here; trusted operators: {known}"
-        raise NotFound("unknown-operator", message)
-    return ids.pop()

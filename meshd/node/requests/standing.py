@@ -23,7 +23,8 @@ from meshd.core.operator_requests import (
 )
 from meshd.network.files.names import name_fault
 from meshd.node.requests.context import RequestContext
-from meshd.node.requests.job_admission import admit, decode_spec, retirement_warnings
+from meshd.node.requests.job_admission import admit_unplaced, decode_spec, retirement_warnings
+from meshd.node.requests.job_operator import check_own_nodes
 from meshd.node.requests.job_sizes import check_sizes, estimate_warnings, size_warnings
 from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
@@ -45,7 +46,8 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     context.facts.check_store()
     spec = decode_spec(request.spec)
     warnings = check_keys(spec, "a standing job")
-    spec = admit(context, spec)
+    spec = admit_unplaced(context, spec)
+    check_own_nodes(context, request.nodes, "start a standing job at a node of the same operator")
     data = msgspec.msgpack.encode(spec)
     warnings += check_name(request, "bad-job", "name for a standing job")
     if fault := _fault(request, len(data)):

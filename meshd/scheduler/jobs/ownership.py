@@ -7,11 +7,18 @@ are foreign, and yield their room to those of the node's own operator.
 
 from __future__ import annotations
 
+from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
+from meshd.scheduler.jobs.states import JobRow
 from protocols.types import NodeId
 
 OTHER_OPERATOR = "other-operator"
 """The error code of a request about work that belongs to another operator than the node's."""
+
+
+def trusts_others(policy: TrustPolicy) -> bool:
+    """Return whether a node trusts several operators, and so shares its mesh with others."""
+    return any(each.id != policy.operators[0].id for each in policy.operators)
 
 
 class Ownership:
@@ -32,10 +39,7 @@ class Ownership:
             recorded: The owner that was stored with the work, for a home that has been forgotten.
         """
         trust = self._trust
-        if trust.policy.open:
-            return None
-        own = trust.certificates.get(self._me)
-        if own is not None and all(each.id == own.operator for each in trust.policy.operators):
+        if not trusts_others(trust.policy):
             return None
         certificate = trust.certificates.get(home or self._me)
         return NodeId(certificate.operator) if certificate else recorded or home or self._me
@@ -43,6 +47,14 @@ class Ownership:
     def has_say(self, node: NodeId, home: NodeId | None, recorded: NodeId | None = None) -> bool:
         """Return whether a request at `node` counts for the work of `home`. See `owner`."""
         return node == home or self.owner(node) == self.owner(home, recorded)
+
+    def may_handle(self, node: NodeId, row: JobRow) -> bool:
+        """Return whether a job accepts its state and its results from a node.
+
+        The node must belong to the job's owner, or to an operator that its placement allows.
+        """
+        is_allowed = row.spec.placement.operator in ("", self.owner(node))
+        return is_allowed or self.has_say(node, row.home, row.owner)
 
     def is_stranger(self, node: NodeId, home: NodeId, recorded: NodeId | None = None) -> bool:
         """Return whether `node` has no say over the work of `home`, and both owners are known."""

@@ -78,7 +78,8 @@ from meshd.scheduler.jobs.identity import (
     JOB_EXISTS,
     identity_of,
 )
-from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.jobs.ownership import OTHER_OPERATOR, Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.removals import JobRemovals
@@ -735,6 +736,11 @@ class Scheduler:
         return handler(source, message, now)
 
     def _on_ready(self, source: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
+        if self.ownership.is_stranger(source, self._me):
+            row = self.catalogue.row_of(parse_id(ready.job).first)
+            if row is not None and not self.ownership.may_handle(source, row):
+                error = ProtocolError(OTHER_OPERATOR, f"{ready.job} does not allow this operator")
+                return [refusal(source, error)]
         if self._is_fetching(ready):
             pending = ResultUnavailable(ready.job, ready.shard, ready.epoch, STILL_FETCHING)
             return [self._messenger.send(source, pending, now)]

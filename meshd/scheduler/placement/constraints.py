@@ -23,7 +23,7 @@ from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import ACCELERATOR, PYTHON, features_of, memory_in, unsupported
+from protocols.features import ACCELERATOR, OWN_WORK, PYTHON, features_of, memory_in, unsupported
 from protocols.jobspec import (
     ANY_ACCELERATOR,
     CPU,
@@ -194,6 +194,8 @@ class PlacementConstraints:
             yield self._labels(frozenset(spec.labels))
         if spec.operator:
             yield self._operator(spec.operator)
+        if self._router.directory.is_shared:
+            yield self._welcome
 
     def _position_checks(self, spec: PlacementSpec, now: Instant) -> Iterator[Check]:
         """Yield the job's checks that depend on a node's position: region and sunlight."""
@@ -308,6 +310,11 @@ class PlacementConstraints:
 
         return check
 
+    def _welcome(self, node: NodeId, start: Instant, end: Instant) -> str:
+        """Check that a node accepts the work of this node's operator."""
+        reason = "it would need --accept-jobs yes to take the work of another operator"
+        return reason if refuses_our_work(self._router, node) else ""
+
     def _inside(
         self, region: RegionSpec, now: Instant, node: NodeId, start: Instant, end: Instant
     ) -> str:
@@ -382,6 +389,12 @@ def operator_of(router: Router, node: NodeId) -> NodeId | None:
     member = router.directory.members.get(node)
     certificate = member.presence.certificate if member else None
     return None if certificate is None else _operator_in(certificate)
+
+
+def refuses_our_work(router: Router, node: NodeId) -> bool:
+    """Return whether a node accepts only its own operator's work, and this node has another."""
+    is_choosy = router.directory.is_shared and OWN_WORK in advertised_by(router, node)
+    return is_choosy and operator_of(router, node) != operator_of(router, router.directory.me)
 
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:

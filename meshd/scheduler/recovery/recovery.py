@@ -46,7 +46,6 @@ from meshd.scheduler.jobs.recovery_state import HOLDERS_ROW, Inquiry, RecoverySt
 from meshd.scheduler.jobs.replicated_rows import RecordCheck, view_of
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import INQUIRY_ROW, JobRow, JobStatus, JobView, ShardRow
-from meshd.scheduler.placement.constraints import operator_of
 from meshd.scheduler.recovery.answers import find_jobs, read_record
 from meshd.scheduler.recovery.restored_rows import RESTORED_ROW, as_unknown
 from meshd.scheduler.replication.state import END_KEY
@@ -241,13 +240,6 @@ class JobRecovery:
             return self._scheduler.host is not None
         return self._router.directory.knows(node)
 
-    def _may_guard(self, node: NodeId, row: JobRow) -> bool:
-        """Return whether a job's `placement.operator` lets a node report on its state."""
-        operator = row.spec.placement.operator
-        if not operator or operator_of(self._router, node) == operator:
-            return True
-        return self._scheduler.ownership.has_say(node, row.home, row.owner)
-
     # --- which nodes know the jobs --------------------------------------------------------------
 
     def _search(self, nodes: Iterable[NodeId], now: Instant) -> None:
@@ -290,7 +282,7 @@ class JobRecovery:
                 if found.job in answer.jobs
                 else None
             )
-            if view and found.ends_at and self._may_guard(source, view.row):
+            if view and found.ends_at and self._scheduler.ownership.may_handle(source, view.row):
                 effects += self._state.add_holders(found.job, [source])
             if inquiry := self._inquiries.get(found.job):
                 effects += self._on_attempt(inquiry, source, found, now)
@@ -304,7 +296,7 @@ class JobRecovery:
         if view is None:
             return []
         is_sinks_answer = source == view.sink and not found.ends_at
-        if not (is_sinks_answer or self._may_guard(source, view.row)):
+        if not (is_sinks_answer or self._scheduler.ownership.may_handle(source, view.row)):
             return []
         if self._is_unknown(view.job):  # The leader that reports it as running may be deposed.
             view = self._store.jobs[view.job].view()
@@ -358,7 +350,7 @@ class JobRecovery:
         if page.state == "none":
             del inquiry.sources[source]
             return []
-        if not self._may_guard(source, self._store.jobs[page.job].row):
+        if not self._scheduler.ownership.may_handle(source, self._store.jobs[page.job].row):
             return []
         guardians = [node for node in (*page.guardians, source) if node != self._me]
         inquiry.add_sources(guardians)

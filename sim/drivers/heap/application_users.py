@@ -326,6 +326,7 @@ class ApplicationUsers:
             radius_km=None if action.radius_km is msgspec.UNSET else action.radius_km,
             on=list(action.on),
             replicas=action.replicas,
+            operator=action.operator or "",
         )
         controllers = self.applications.at(host).serving.controllers
         try:

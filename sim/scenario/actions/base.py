@@ -72,7 +72,7 @@ class PlacedAction(TimedAction, frozen=True, kw_only=True):
     labels: Labels | UnsetType = UNSET
     """The labels that a node must all have. `[[hardware]]` gives labels to nodes."""
     operator: Label | UnsetType = UNSET
-    """The operator that must have certified a node, such as `operator-0`."""
+    """The operator whose nodes run it, such as `operator-0`, or `any`; by default its own."""
     spread: Literal["planes", "operators"] | UnsetType = UNSET
     """Whether shards are spread over orbital planes or over operators."""
 

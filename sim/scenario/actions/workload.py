@@ -18,6 +18,7 @@ from sim.scenario.actions.base import (
     Arrivals,
     BlobSize,
     FileSize,
+    Label,
     LetterSize,
     MemorySize,
     NodeSelector,
@@ -336,6 +337,8 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     """Size of one token's KV cache in one stage, which is copied to a standby; 8 by default."""
     radius_km: Annotated[float, Meta(ge=0, le=20_040)] | UnsetType = UNSET
     """Distance from each place of `over` within which a satellite serves it, as `--radius-km`."""
+    operator: Label | UnsetType = UNSET
+    """The operator whose nodes host it, such as `operator-0`, or `any`; by default its own."""
 
 
 class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):

@@ -148,14 +148,32 @@ def triangle(**rules: Any) -> dict[str, Any]:
     return {"members": ("origin", "a", "b"), "cables": cables, "node": NodeRules(**rules)}
 
 
-@pytest.mark.parametrize(("operator", "hosts"), [("operator-0", ["b"]), ("operator-1", ["a"])])
+@pytest.mark.parametrize(
+    ("operator", "hosts"), [("operator-0", ["b"]), ("operator-1", ["a"]), ("any", ["a", "b"])]
+)
 def test_replicas_are_placed_only_on_nodes_of_the_named_operator(
-    monkeypatch: pytest.MonkeyPatch, operator: str, hosts: list[str]
+    operator: str, hosts: list[str]
 ) -> None:
     """Two operators certify `origin`, `a` and `b` in turn."""
-    constrain(monkeypatch, operator=operator)
-    timeline = (ServeModel(source="origin", on=("a", "b"), replicas=2, at="3s"),)
+    timeline = (ServeModel(source="origin", on=("a", "b"), replicas=2, operator=operator, at="3s"),)
     assert simulate(timeline, 6, hosts_of, **triangle(operators=2))[1][-1] == hosts
+
+
+@pytest.mark.parametrize(("operator", "is_shared"), [("", False), ("any", True)])
+def test_a_model_and_its_controllers_stay_with_their_operator(operator: str, is_shared: bool):
+    def look(mesh: NodeMesh) -> tuple[bool, bool]:
+        running = mesh.users.applications.running if mesh.users else {}
+        is_known = "a" in running and running["a"].is_serving
+        stands_by = is_known and bool(running["a"].serving.controllers.groups.by_model)
+        return "a" in hosts_of(mesh), stands_by
+
+    timeline = (
+        ServeModel(source="origin", replicas=3, operator=operator, at="3s"),
+        Infer(source="a", count=4, rate_hz=2, at="6s"),
+    )
+    outcome, seen = simulate(timeline, 15, look, **triangle(operators=2))
+    assert seen[-1] == (is_shared, is_shared)
+    assert [request.code for request in outcome.requests] == [""] * 4
 
 
 @pytest.mark.parametrize("named", ["s-1-4", "s-1-5"])
@@ -200,7 +218,9 @@ def test_another_operator_gets_only_its_share_of_replicas(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(replicas, "REPLICAS_A_SLOT_MAX", 1)
     timeline = tuple(
-        ServeModel(source="origin", name=f"m{n}", on=("a", "b"), replicas=2, at="3s")
+        ServeModel(
+            source="origin", name=f"m{n}", on=("a", "b"), replicas=2, operator="any", at="3s"
+        )
         for n in range(2)
     )
     _, counts = simulate(timeline, 7, look, **triangle(operators=2, slots=2))

@@ -125,7 +125,7 @@ FEATURES = {
     "copies": Feature([_job(shards=2, on=_WORKERS, publish="tiles", publish_copies=2)]),
     # One operator has a and c, and the other b and d. A copy stays with its operator.
     "operators": Feature(
-        [_job(shards=1, on=["a"], publish="tiles", publish_copies=2)], operators=2
+        [_job(shards=1, on=["a"], operator="any", publish="tiles", publish_copies=2)], operators=2
     ),
     "chain": Feature(
         [

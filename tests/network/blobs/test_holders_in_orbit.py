@@ -10,6 +10,7 @@ from meshd.core import BlobFailed, BlobUnwanted, BlobWanted
 from meshd.network.blobs import referrals
 from meshd.network.blobs.blobs import AWAITED_NS
 from meshd.orbits.contacts import plan_from_contacts
+from meshd.routing.directory import Directory
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid
 from sim.invariants.leftovers import owner_counts
@@ -139,6 +140,7 @@ def test_a_small_blob_is_not_worth_a_referral() -> None:
 def test_no_node_is_referred_to_a_node_of_another_operator(monkeypatch: pytest.MonkeyPatch) -> None:
     world = sky(UPLINK + LASERS, "flows")
     guest = world.host("b").id
+    monkeypatch.setattr(Directory, "is_shared", True)
     monkeypatch.setattr(
         referrals.Referrals, "_operator_of", lambda _, node: "guest" if node == guest else "host"
     )

@@ -16,6 +16,7 @@ from meshd.node.requests import (
     job_admission,
     job_cancellation,
     job_lookup,
+    job_operator,
     job_retry,
     job_submission,
 )
@@ -167,6 +168,13 @@ async def same_job_of_another_user(mesh):
     return await submit(mesh)
 
 
+@row("job-exists", "may run on the nodes of any operator")
+async def confined_job_with_the_id_of_a_shared_one(mesh):
+    done(await submit(mesh, placement=PlacementSpec(operator="any")))
+    mesh.patch(job_operator, "default_operator", lambda _: "ours")
+    return await submit(mesh)
+
+
 @row("job-exists", "other nodes have taken it over")
 async def id_of_a_job_that_has_moved(mesh):
     mesh.patch(mesh.node("a").scheduler.catalogue, "has_departed", lambda job: True)
@@ -222,6 +230,13 @@ async def pass_after_the_deadline(mesh):
 @row("unknown-operator", "no operator 'acme'")
 async def unknown_operator(mesh):
     return await submit(mesh, placement=PlacementSpec(operator="acme"))
+
+
+@row("no-candidates", "another operator owns b", "ab")
+async def named_node_of_another_operator(mesh):
+    mesh.patch(Directory, "is_shared", True)
+    mesh.patch(job_operator, "operator_of", lambda _, node: node)
+    return await submit(mesh, placement=PlacementSpec(nodes=(mesh.id_of("b"),)))
 
 
 @row("no-candidates", "asks for 3", "ab")

@@ -28,7 +28,7 @@ def test_a_job_outlasts_a_reboot_of_the_relay_to_its_input():
 
 
 def submit_with_two_copies(mesh: Simulation, source: str, **keys: object) -> str:
-    keys |= {"shards": 1, "estimate_s": 2, "deadline_s": 86400}
+    keys |= {"shards": 1, "estimate_s": 2, "deadline_s": 86400, "operator": "any"}
     return mesh.submit(source, source, publish="tiles", publish_copies=2, **keys)
 
 

@@ -10,6 +10,7 @@ import pytest
 from meshd.core import BlobStored, JobSubmitted
 from meshd.scheduler.jobs import ledger
 from meshd.scheduler.jobs.coordinator.child_sizes import ChildSizer
+from meshd.scheduler.jobs.coordinator.splitter import Splitter
 from protocols.children import ChildReport, ShardOutcome
 from protocols.cid import cid_of
 from protocols.errors import ProtocolError
@@ -69,6 +70,23 @@ def test_a_wide_job_runs_in_every_zone_and_keeps_its_receipts_and_explanations()
         report = ChildReport(receipts[0].job, "", 0, (outcome,), receipts=(false,))
         with pytest.raises(ProtocolError, match="false receipt"):
             scheduler._receipts.check_child_report(report)
+
+
+def test_a_wide_job_is_split_among_its_operators_nodes_and_shown_to_no_other(monkeypatch) -> None:
+    shown = set()
+    start = Splitter._start
+
+    def watch(self, job, split, host, *arguments, **options):
+        shown.add(self._router.directory.site(host))
+        return start(self, job, split, host, *arguments, **options)
+
+    monkeypatch.setattr(Splitter, "_start", watch)
+    idle = {site for site in range(1, 42) if not 4 <= site % 14 <= 10}
+    world, names = mesh(RINGS, idle, operators=2)
+    job = submit_job(world, wide_request(names[0]))
+    assert_whole(world, job, SHARDS)
+    makers = {names.index(world.name_of(row.holder)) for row in world.job(job).rows}
+    assert len(shown) > 1 and {site % 2 for site in shown | makers} == {0}
 
 
 @pytest.mark.extended

@@ -30,10 +30,11 @@ def lattice_and_plan(code: str) -> tuple[LatticeSpec, ContactPlan]:
     return spec, plan_of_lattice(spec.lattice, START, START + 14 * MINUTE)
 
 
-def mesh(code: str, idle: Iterable[int] = ()) -> tuple[World, list[str]]:
+def mesh(code: str, idle: Iterable[int] = (), operators: int = 0) -> tuple[World, list[str]]:
     """Start all satellites, of which those at the `idle` sites have no slots, and call the roll."""
     spec, plan = lattice_and_plan(code)
-    world = World(1, plan, physics=WorldOptions(lattice=spec, keeps_released_blobs=True))
+    options = WorldOptions(lattice=spec, keeps_released_blobs=True, operators=operators)
+    world = World(1, plan, physics=options)
     for site, name in enumerate(plan.names):
         world.add(name, name, WorkPolicy(0) if site in idle else WORKER)
     world.start()

@@ -18,7 +18,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.split import CHILD_SHARDS_MAX
 from meshd.scheduler.placement.broker import NODES_MAX, ResourceBroker
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.constraints import regions_of
+from meshd.scheduler.placement.constraints import operator_of, regions_of
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot, expected_bytes
@@ -78,6 +78,8 @@ class ChildSizer:
         if job.being_placed or job.rows_held() or any(w.limits.checkpoint_s for w in spec.works):
             return True
         anywhere = replace(spec.placement, region=None, sunlit=False)
+        if anywhere.operator == operator_of(router, self.me):  # Every host has this operator.
+            anywhere = replace(anywhere, operator="")
         if self.broker.rule or anywhere != PlacementSpec() or spec.accelerator:
             return True
         site = router.directory.site(self.me)
@@ -141,7 +143,11 @@ class ChildSizer:
         return set(geometry.sites_inside(regions_of(spec.placement), list(sites), (now, end)))
 
     def _neighbourhood(self, spec: JobSpec, now: Instant) -> list[Candidate]:
-        return self.loads.candidates(spec.kind, self.me, now, NODES_MAX)
+        near = self.loads.candidates(spec.kind, self.me, now, NODES_MAX)
+        if operator := spec.placement.operator:
+            router = self.broker.transfer_costs.router
+            return [each for each in near if operator_of(router, each.node) == operator]
+        return near
 
     def _moving_ns(self, job: ActiveJob, towards: NodeId, now: Instant) -> Duration:
         """Return the time to move a job's data through hosts, at the rate towards some node.

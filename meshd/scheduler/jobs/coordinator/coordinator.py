@@ -150,7 +150,7 @@ class JobCoordinator:
         self.holds = context.holds
         self._damage = damage
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
-        self.leases = Leases(context, loads, self.store, replicator, rule, damage, scout)
+        self.leases = Leases(context, loads, self.store, replicator, rule, damage, scout, ownership)
         self._grants = self.leases.grants
         self._sink_failover = SinkFailover(context, self.store, self.deliveries, replicator)
         constraints = PlacementConstraints(router)

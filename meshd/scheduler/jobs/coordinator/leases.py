@@ -25,6 +25,7 @@ from meshd.scheduler.jobs.coordinator.reuse import Reuse
 from meshd.scheduler.jobs.coordinator.setbacks import Damage, Setbacks
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.replicated_rows import warning_row
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
@@ -63,6 +64,7 @@ class Leases:
         rule: OwnPlacement | None,
         damage: Damage,
         scout: Scout,
+        ownership: Ownership,
     ) -> None:
         self._loads = loads
         self._store = store
@@ -73,7 +75,9 @@ class Leases:
         )
         self.grants = LeaseGrants(context, loads, store, replicator, rule, checkpoints, inputs)
         self.deliveries = Deliveries(context.router, loads, store, self.grants, checkpoints)
-        self.reuse = Reuse(context.router, loads.gaps, store, replicator, self.grants, scout)
+        self.reuse = Reuse(
+            context.router, loads.gaps, store, replicator, self.grants, scout, ownership
+        )
         self.setbacks = Setbacks(
             context, store, replicator, self.grants, checkpoints, inputs, damage
         )

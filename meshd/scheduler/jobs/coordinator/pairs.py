@@ -65,6 +65,8 @@ class Pairs:
 
     def _other_fleets(self, tried: list[NodeId], now: Instant) -> list[list[NodeId]]:
         """Return the nodes of each operator to which none of the `tried` nodes belongs."""
+        if not self._directory.is_shared:
+            return []
         excluded = {operator_of(self._router, node) for node in tried}
         fleets: dict[NodeId | None, list[NodeId]] = {}
         for node in self._directory.members:

@@ -28,7 +28,8 @@ from meshd.scheduler.jobs.coordinator.reuse_state import MakerLookup, ReuseState
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
-from meshd.scheduler.jobs.states import CachedRun, JobView, Phase
+from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.jobs.states import CachedRun, JobRow, JobView, Phase
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.zones.scout import Scout
 from protocols.jobspec import Recall, RunOptions
@@ -61,6 +62,7 @@ class Reuse:
         replicator: JobReplicator,
         grants: LeaseGrants,
         scout: Scout,
+        ownership: Ownership,
     ) -> None:
         self._directory = router.directory
         self._pace = router.pace
@@ -69,6 +71,7 @@ class Reuse:
         self._replicator = replicator
         self._grants = grants
         self._scout = scout
+        self._ownership = ownership
 
     def record(self, job: ActiveJob, number: int) -> None:
         """Store the key of an accepted run in its row, unless there is doubt about its inputs."""
@@ -167,6 +170,7 @@ class Reuse:
                     self._schedule_lookups(job, state, now)
                 return []
             is_able = False
+        is_able = is_able and may_recall(self._ownership, job.row, node)
         shards = list(state.needed.pop(node))
         room = RECALLS_MAX - job.unfinished[node] if is_able else len(shards)
         effects: list[Effect] = []
@@ -197,6 +201,11 @@ def can_recall(
         return True
     is_able = directory.knows(node) or _far_site(directory, node) is not None
     return is_able and not directory.is_gone(node) and (gaps.arrival(node, now) or now) < deadline
+
+
+def may_recall(ownership: Ownership, row: JobRow, node: NodeId) -> bool:
+    """Return whether a job accepts an output from a node, such as an earlier job's sink."""
+    return node == row.spec.sink or ownership.may_handle(node, row)
 
 
 def _far_site(directory: Directory, node: NodeId) -> int | None:

@@ -71,6 +71,8 @@ class SplitState:
     """The earliest time of the next commit."""
     recruit_at: Instant = 0
     """The earliest time at which new hosts are sought."""
+    looked_up: list[int] = field(default_factory=list)
+    """The sampled sites that were last asked for their presences, which name their operators."""
 
 
 def can_split(spec: JobSpec) -> bool:

@@ -237,7 +237,11 @@ class Splitter:
         taken = [site for site in map(site_of, (*busy, *hosts)) if site is not None]
         excluded = {site_of(host) for host in (*split.excluded, self._me)}
         inside = self._survey(job, now, split.districts if split.is_wide else ())
-        sampled = self._scout.sample(room - len(hosts), taken, now, inside)
+        is_first = not (split.children or split.looked_up)
+        sampled = self._sample(job, split, room - len(hosts), taken, inside, now)
+        effects += self._scout.ping(split.looked_up, now)
+        if split.is_wide and is_first and split.looked_up:
+            return effects  # The few hosts that are known so far would get all shards.
         able = (site for site in sampled if site not in excluded and self._can_host(job, site))
         hosts += map(site_address, able)
         if not hosts and not split.children:
@@ -254,6 +258,32 @@ class Splitter:
         for host, size in zip(hosts, sizes, strict=True):
             effects += self._start(job, split, host, size, now, at_once=at_once)
         return effects
+
+    def _sample(
+        self,
+        job: ActiveJob,
+        split: SplitState,
+        count: int,
+        taken: list[int],
+        inside: list[int] | None,
+        now: Instant,
+    ) -> list[int]:
+        """Return up to `count` sites for new hosts, none of them in the zones of those `taken`.
+
+        A job that is confined to an operator must not be shown to an unknown node. Such sites go
+        into `split.looked_up` instead, and are returned next time if they have proved suitable.
+        """
+        if not job.row.spec.placement.operator:
+            return self._scout.sample(count, taken, now, inside)
+        directory = self._router.directory
+
+        def is_known(site: int) -> bool:
+            return directory.node_at(site) in directory.members
+
+        sites = [s for s in split.looked_up if is_known(s) and self._can_host(job, s)][:count]
+        sites += self._scout.sample(count - len(sites), [*taken, *sites], now, inside)
+        split.looked_up = [site for site in sites if not is_known(site)]
+        return list(filter(is_known, sites))
 
     def _can_host(self, job: ActiveJob, site: int) -> bool:
         """Return False if the node at a site is known to be too old, or to lack a needed feature.

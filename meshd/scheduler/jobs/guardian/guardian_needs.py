@@ -9,7 +9,7 @@ from typing import NamedTuple
 from meshd.routing.router import Router
 from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.states import JobRow
-from meshd.scheduler.placement.constraints import missing_features, operator_of
+from meshd.scheduler.placement.constraints import missing_features, operator_of, refuses_our_work
 from meshd.scheduler.placement.replicas import stays_in_contact
 from protocols.bounds import GUARDIANS_MAX
 from protocols.features import guardian_features
@@ -33,6 +33,8 @@ class GuardianNeeds(NamedTuple):
     def admits(self, router: Router, node: NodeId) -> bool:
         """Return whether a node meets the conditions, according to its presence."""
         if self.operator and node != self.home and operator_of(router, node) != self.operator:
+            return False
+        if node != self.home and refuses_our_work(router, node):
             return False
         return not missing_features(router, node, self.features)
 

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from meshd.core.storage import STORE_FAILED
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
+from meshd.scheduler.jobs.ownership import trusts_others
 from meshd.scheduler.placement.node_loads import QUEUE_MAX
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask, displaced_by
@@ -47,6 +48,8 @@ class WorkPolicy:
     """The declared speed of one slot. At 2, a shard takes half of its estimated time."""
     announces_condition: bool = False
     """Whether the node's beacons carry its charge, temperature and backlog, for placement rules."""
+    foreign: bool = True
+    """Whether `remote` also covers the nodes of other operators."""
 
     @property
     def idle(self) -> Beacon:
@@ -161,7 +164,13 @@ class ShardAdmission:
             return "kind-not-allowed"
         if self._policy.slots == 0:
             return "no-slots"
-        return self._trust.distrust_reason(scheduler)
+        refusal = "remote-not-allowed" if self.refuses_operator_of(scheduler) else ""
+        return self._trust.distrust_reason(scheduler) or refusal
+
+    def refuses_operator_of(self, node: NodeId) -> bool:
+        """Return whether this node takes only its own operator's work, and `node` has another."""
+        is_choosy = not self._policy.foreign and trusts_others(self._trust.policy)
+        return is_choosy and self._trust.operator_of(node) != self._trust.operator_of(self._me)
 
     def child_refusal(self, parent: NodeId) -> str:
         """Return the code with which this node declines to host a child job, or "" if it may.
