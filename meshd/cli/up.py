@@ -87,7 +87,7 @@ SETTINGS: dict[str, Any] = {
     "strict (only their own folder, and no network) or off. Default: basic, or off in a home of "
     "release 0.1.0 or 0.2.0.",
     "accept_jobs": "Whether to run jobs submitted at other nodes: yes, no, or auto (only if all of "
-    "this node's addresses are loopback). Default: auto.",
+    "this node's addresses are loopback, and never those of another operator). Default: auto.",
     "trust": "Trust the nodes certified by the operator in this operator.toml file. Can be "
     "repeated. Default: the operator of this node's certificate, or else your personal one.",
     "certificate": "Certificate file of this node, from `meshd operator sign`. Default: node.cert "

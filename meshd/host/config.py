@@ -211,7 +211,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     accept_jobs: Literal["auto", "yes", "no"] = "auto"
     """Whether to run work submitted by other nodes. `auto` does so only if all listen and announce
-    addresses are loopback addresses.
+    addresses are loopback addresses, and never for the nodes of another operator.
     """
     trust: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
     """The `operator.toml` file of each operator to trust. By default, a daemon trusts the operator

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -20,12 +21,13 @@ from meshd.base.distribution import installed_version
 from meshd.client import Job, Mesh
 from meshd.client.connection import Client
 from meshd.client.standing import standing_path
+from meshd.host.adapters.trust_files import ADOPTED
 from tests.cli.conftest import WITHIN_S, meshd
 from tests.cli.ledger_program import LEDGER
 from tests.patience import HUNG_S, until
 from tests.released.diary_program import LOUD_DIARY, add_to_diary, await_status, deploy
 from tests.released.large_transfer import MARK_RUNS, RATE_MBPS, SIZE_BYTES, LargeTransfer
-from tests.released.mixed_mesh import LATEST, NO_TELEMETRY, RELEASES, ROOT, released_tree
+from tests.released.mixed_mesh import LATEST, NO_TELEMETRY, RELEASES, ROOT, certify, released_tree
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
@@ -54,12 +56,6 @@ OLD_JOBS = [f"old-{number}" for number in range(2 * RECENT_JOBS)]
 
 ENTRIES = [f"entry-{number}" for number in range(20)]
 """Enough requests to make a service with guardians seal a batch of their ids."""
-
-NEW_FLAGS = ("--allow-takeover", "--announce-condition", "--throughput-bps=2Gb/s")
-"""The flags that the last release lacks. A machine that is upgraded with `meshd up` gets them."""
-
-NEW_SETTINGS = ("allow_takeover", "announce_condition", "throughput_bps")
-"""The settings in which a daemon saves those flags, and which a rollback must remove."""
 
 
 def shards_of(job: str) -> range:
@@ -112,8 +108,18 @@ class Machine:
         return Mesh(self.home).ask_service(ledger, entry, wait_s=WITHIN_S)["text"].split()
 
 
-@pytest.fixture
-def machines(tmp_path: Path) -> Iterator[list[Machine]]:
+def adopt(machines: list[Machine]) -> None:
+    """Run the command that `meshd doctor` prints, and give its file to each machine."""
+    findings = meshd("doctor", "--json", home=machines[0].home).json
+    (command,) = (line for each in findings if each["what"] == "trust" for line in each["commands"])
+    for_all = machines[0].home.parent / ADOPTED
+    assert meshd(*shlex.split(command)[1:], "--out", str(for_all)).code == 0
+    for machine in machines:
+        shutil.copy(for_all, machine.home)
+
+
+@pytest.fixture(params=["open", "closed"])
+def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Machine]]:
     machines = [Machine(tmp_path, name) for name in "abc"]
     (tmp_path / "site").mkdir()
     (tmp_path / "site/sitecustomize.py").write_text(NO_TELEMETRY + EARLY_ARCHIVING + MARK_RUNS)
@@ -122,12 +128,16 @@ def machines(tmp_path: Path) -> Iterator[list[Machine]]:
             machine.install(released_tree(LATEST))
             site = ("--constellation", "iridium", "--satellite", f"iridium-1-{number}")
             work = ("--allow-command", f"--slots={SLOTS}", f"--emulate-rate-mbps={RATE_MBPS}")
+            if request.param == "closed":
+                certify(machine.home, site)
             machine.run("up", "--detach", "--name", machine.name, *site, *work)
         for number, machine in enumerate(machines):
             address = Mesh(machines[number - 1].home).status()["addresses"][0]
             Client(machine.home).post("/v1/connect", address=address)
         for machine in machines:
             machine.await_others()
+        if request.param == "open":
+            adopt(machines)
         yield machines
     finally:
         for machine in machines:
@@ -147,16 +157,13 @@ def move(machines: list[Machine], number: int, tree: Path, job: str) -> None:
     """Move a machine to a release in the middle of a large transfer, and check its bytes.
 
     The first machine is the source of its transfer, and the others are sinks. The second machine
-    uses `meshd restart`. The pieces must travel in runs if both ends have this commit.
+    uses `meshd restart`. The pieces must travel in runs.
     """
     machine = machines[number]
     source, sink = (machines[each] for each in ((0, 1), (2, 1), (0, 2))[number])
     transfer = LargeTransfer(source.home, sink.home)
-    knows_runs = {each.installation.readlink() for each in (source, sink)} == {ROOT}
-    if tree != ROOT:
-        machine.run("config", "unset", *NEW_SETTINGS)
     transfer.start()
-    transfer.await_progress(in_runs=knows_runs)
+    transfer.await_progress(in_runs=True)
     machine.submit(job, machines[number - 1], "sleep 1")
     for camera in machines:
         Mesh(camera.home).publish(f"raw/{job}", f"{job} {camera.name}".encode())
@@ -167,7 +174,7 @@ def move(machines: list[Machine], number: int, tree: Path, job: str) -> None:
         machine.run("down")
         assert transfer.received_bytes < SIZE_BYTES
         machine.install(tree)
-        machine.run("up", "--detach", *(NEW_FLAGS if tree == ROOT else ()))
+        machine.run("up", "--detach")
     machine.await_others()
     if machine is sink:
         transfer.resume()
