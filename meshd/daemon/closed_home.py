@@ -21,6 +21,7 @@ from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.security import bootstrap_of, certificate_path, token_issuers
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.certificate_authority import CARD, PERSONAL_TERMS, CertificateAuthority
+from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.adapters.personal_operator import (
     ensure_operator,
     ensure_personal,
@@ -98,7 +99,8 @@ class ClosedHome:
         """Return the one trust file of a home whose user has chosen none, after writing it."""
         if adoption is not None and self._me in adoption.adopted:
             return self._allow(adoption.adopted)
-        if (self._home / OWN_OPERATOR).exists():
+        # All nodes of a local mesh have one user, and it may grow beyond any list.
+        if (self._home / OWN_OPERATOR).exists() or os.path.lexists(self._home / LABORATORY):
             return self._trust_own_operator()
         if (self._home / ALLOWED).exists():
             return self._home / ALLOWED

@@ -75,7 +75,7 @@ def check_policy(
         MeshError: If the certificate is missing, untrusted, not valid at `now`, or for another
             site. The message gives the command that issues a new one.
     """
-    if policy.open or me in policy.adopted:
+    if policy.open:
         return
     how = f"ask an operator to run: meshd operator sign {me}" + (
         f" --site {site!r}" if site else ""
@@ -86,6 +86,8 @@ def check_policy(
         certificate = verify_certificate(policy.certificate, me, policy, verifier)
     except ProtocolError as error:
         raise MeshError(error.code, f"{error.message}; {how}") from None
+    if me in policy.adopted:
+        return
     if not any_time and (code := invalid_reason(certificate, now, {})):
         raise MeshError(code, f"the certificate of this node {_span(certificate)}; {how}")
     if certificate.site != site:

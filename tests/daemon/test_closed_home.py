@@ -14,8 +14,15 @@ from meshd.core.trust.certificates import invalid_reason, verify_certificate
 from meshd.daemon.closed_home import ClosedHome
 from meshd.host.adapters.certificate_authority import CARD, CertificateAuthority
 from meshd.host.adapters.identity import load_or_create, verify
+from meshd.host.adapters.laboratory_folder import LABORATORY, LaboratoryFolder
 from meshd.host.adapters.personal_operator import ensure_operator, personal_folder
-from meshd.host.adapters.trust_files import ADOPTED, CERTIFICATE, certificate_text, read_trust
+from meshd.host.adapters.trust_files import (
+    ADOPTED,
+    CERTIFICATE,
+    certificate_text,
+    read_adoption,
+    read_trust,
+)
 from meshd.host.config import load_config, read_settings, write_settings
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.certificate import ELEMENTS
@@ -138,6 +145,12 @@ def test_an_open_home_lists_the_nodes_that_it_knows_and_takes_no_certificate(tmp
     assert after_rollback(home) == policy == start(home)
 
 
+def test_an_open_local_mesh_gets_the_personal_operator_so_that_it_can_grow(tmp_path):
+    home = open_home(tmp_path / "node-1", tmp_path / "node-2")
+    LaboratoryFolder(tmp_path / LABORATORY).enrol(home)
+    assert start(home).operators == start(tmp_path / "node-3").operators != ()
+
+
 def test_an_unreadable_store_does_not_move_an_open_home_to_another_mesh(tmp_path):
     home = open_home(tmp_path / "a")
     (home / "store.db").write_bytes(b"damaged" * 1_000)
@@ -173,14 +186,14 @@ def test_a_node_that_the_adoption_omits_is_told_so_and_keeps_its_list(tmp_path, 
     assert f"does not name this node, {id_of(home)}" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("kept", [0.0, 0.3, 0.6, 0.95])
-def test_an_adoption_that_was_cut_short_is_refused_by_name(tmp_path, kept):
-    home = open_home(tmp_path / "a")
-    adopt(home, id_of(home))
-    text = (home / ADOPTED).read_text()
-    (home / ADOPTED).write_text(text[: int(len(text) * kept)])
-    with pytest.raises(MeshError, match=ADOPTED):
-        start(home)
+@pytest.mark.long
+def test_an_adoption_that_was_cut_short_anywhere_is_refused_by_name(tmp_path):
+    adopt(tmp_path, id_of(tmp_path / "a"), id_of(tmp_path / "b"))
+    text = (tmp_path / ADOPTED).read_text().rstrip()
+    for length in range(len(text)):
+        (tmp_path / ADOPTED).write_text(text[:length])
+        with pytest.raises(MeshError, match=ADOPTED):
+            read_adoption(tmp_path / ADOPTED)
 
 
 def test_a_node_cannot_be_adopted_at_two_sites(tmp_path):

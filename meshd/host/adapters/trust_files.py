@@ -57,6 +57,8 @@ class _TrustFile(msgspec.Struct, forbid_unknown_fields=True):
 class _AdoptionFile(msgspec.Struct, forbid_unknown_fields=True):
     trust: str
     """The text of the operator's trust file."""
+    count: int
+    """The number of certificates, which shows whether the file has arrived whole."""
     certificates: dict[str, str]
     """The text of each node's certificate file, by the node's id."""
 
@@ -72,7 +74,7 @@ def adoption_text(trust: str, certificates: Mapping[NodeId, SignedCertificate]) 
     """Format an operator's trust file and its nodes' certificates as the text of `ADOPTED`."""
     texts = {node: certificate_text(sealed) for node, sealed in certificates.items()}
     comment = f"Copy this file to {ADOPTED} in the home of each node. It contains no secret."
-    return format_toml({"trust": trust, "certificates": texts}, [comment])
+    return format_toml({"trust": trust, "count": len(texts), "certificates": texts}, [comment])
 
 
 def read_adoption(path: Path) -> TrustPolicy | None:
@@ -88,7 +90,7 @@ def read_adoption(path: Path) -> TrustPolicy | None:
     except DocumentError as error:
         raise InputError("bad-trust", f"{error}; meshd operator adopt writes this file") from None
     policy = parse_trust({str(path): file.trust})
-    if policy.open or not file.certificates:
+    if policy.open or len(file.certificates) != file.count:
         raise InputError("bad-trust", f"{path} is incomplete; copy it to this node again")
     adopted = {
         parse_node_id(node): _parse_certificate(text, f"the entry of {node} in {path}")
