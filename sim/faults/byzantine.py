@@ -16,6 +16,7 @@ from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
 from protocols import LinkMessage
 from protocols.certificate import Revocations, SignedCertificate
+from protocols.cipher import encrypt_packet
 from protocols.forward import Hop, Packet, authentic
 from protocols.gossip import Records
 from protocols.letter import INBOX, Letter
@@ -155,7 +156,9 @@ class Liar:
         hops = (Hop(source, now), Hop(host.id, now))
         expires_at = now + 60 * SECOND
         packet = Packet(name, source, destination, "letter", letter, now, expires_at, 64, hops)
-        return authentic(packet, host.authenticate)
+        # A node refuses plain text anyway, so an impostor encrypts if it can.
+        sealed = None if host.cipher is None else encrypt_packet(packet, host.cipher)
+        return sealed or authentic(packet, host.authenticate)
 
     # --- lies about certificates, for meshes with operators -------------------------------------
 

@@ -77,9 +77,6 @@ def test_other_clients_are_refused(shared: str, acme: Path, tmp_path: Path) -> N
 
 
 def test_an_api_that_cannot_be_shared_is_refused(acme: Path, tmp_path: Path) -> None:
-    open_to_all = meshd("up", "--api", "127.0.0.1:0", home=tmp_path)
-    assert_refused(open_to_all, 2, "bad-config")
-    assert "--trust" in open_to_all.err
     trust = ("--trust", str(acme / "operator.toml"))
     assert "TLS proxy" in meshd("up", "--api", "192.0.2.1:9470", *trust, home=tmp_path).err
     assert_refused(meshd("status", MESHD_DAEMON="there"), 2, "bad-config")

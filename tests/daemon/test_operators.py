@@ -91,8 +91,10 @@ async def test_strangers_are_kept_out(fast_group: DaemonGroup) -> None:
     acme = operator(fast_group, "acme")
     rival = operator(fast_group, "rival")
     a = await member(fast_group, "a", acme)
-    stranger = await fast_group.up("stranger")
-    with pytest.raises(MeshError, match="shows no certificate") as refused:
+    listing = fast_group.folder / "only-a.toml"  # With a list, a daemon takes no certificate.
+    listing.write_text(f'allow = ["{a.identity.node_id}"]')
+    stranger = await fast_group.up("stranger", Config(name="stranger", trust=(str(listing),)))
+    with pytest.raises(MeshError, match=r"shows no certificate.*meshd operator invite") as refused:
         await stranger.api.links.connect(ConnectRequest(a.addresses[0]))
     assert refused.value.code == "refused-there"
     (refusal,) = stranger.api.nodes.status().refused_by

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 
 import numpy as np
 import pytest
@@ -10,15 +11,25 @@ import trio
 
 from meshd.apps.serving.models.package import package_onnx
 from meshd.apps.serving.schema import ServeRequest
+from meshd.cli.outage import change_outages
 from meshd.client import AsyncMesh
 from meshd.client.connection import Client
 from meshd.client.upload import upload
-from meshd.daemon.api.schema.outages import OutageCancellation, OutageRequest
+from meshd.daemon.api.schema.outages import OutageRequest
+from meshd.daemon.daemon import Daemon
 from meshd.examples import DIGITS
 from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.daemon_star import star
 
 pytestmark = pytest.mark.long
+
+
+async def change(daemon: Daemon, path: str, **request: str) -> None:
+    """Change an outage as `meshd outage` does, which has the personal operator sign it."""
+    client = Client(daemon.home)
+    await trio.to_thread.run_sync(
+        partial(change_outages, client, f"/v1/outages{path}", None, **request)
+    )
 
 
 @pytest.mark.extended
@@ -57,8 +68,8 @@ async def test_links_close_during_an_outage_and_reopen_when_it_is_cancelled(
     def is_linked() -> bool:
         return station.node.neighbours.ready_link(a.context.me) is not None
 
-    await station.api.outages.add(OutageRequest("a", "+2s", "10m"))
+    await change(station, "", node="a", at="+2s", duration="10m")
     await until(lambda: bool(a.api.outages.list_outages().outages) and not is_linked())
     assert station.node.membership.verdict(a.context.me) is None
-    await station.api.outages.cancel(OutageCancellation("a"))
+    await change(station, "/cancel", which="a")
     await until(lambda: is_linked() and not a.api.outages.list_outages().outages)

@@ -28,6 +28,7 @@ from protocols.blob import BlobMessage
 from protocols.bounds import ROW_BYTES_MAX
 from protocols.certificate import TokenRevocation
 from protocols.cid import cid_of
+from protocols.cipher import encrypt_packet
 from protocols.errors import MALFORMED, ProtocolError
 from protocols.forward import Hop, Packet, Parcel, Undelivered, authentic
 from protocols.frame import encode_frame
@@ -222,7 +223,9 @@ def frame_with(sample: Sample, data: bytes, source: Host, to: Host, now: Instant
         return data
     if kind is Packet and message.id == sample.message.id:  # a second copy would be dropped
         message = msgspec.structs.replace(message, id=f"odd-{number}")
-    return protocols.LINK.encode(authentic(message, source.authenticate))
+    # A node refuses private plain text, so only ciphertext reaches the machine behind a port.
+    sealed = encrypt_packet(message, source.cipher) or authentic(message, source.authenticate)
+    return protocols.LINK.encode(sealed)
 
 
 def _numbered(data: bytes, number: int) -> bytes:

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from meshd.core.answers import RequestRefusal, RequestResult
 from meshd.core.requests import HostFacts, RequestCaller, UserRequest
+from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.api.socket_path import find_socket
 from meshd.daemon.context import DaemonContext
 from meshd.host.config import Config
@@ -163,6 +164,8 @@ class SocketMesh(TableMesh):
         self.daemons = {}
 
     async def start(self, row: Row) -> None:
+        # The simulated nodes have no operator either, so that both give the same answers.
+        self.patch(self.group.shared.__class__, "trust", lambda *_: TrustPolicy())
         for name in row.nodes:
             daemon = await self.group.up(name, row.config(name))
             for other in self.daemons.values():
