@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -27,6 +27,8 @@ from meshd.host.adapters.user_files import (
 from meshd.host.config import (
     FILE,
     LISTS,
+    NEWER_FILE,
+    NEWER_KEYS,
     PREFIX,
     RIVALS,
     Config,
@@ -36,6 +38,7 @@ from meshd.host.config import (
     sources_of,
     write_settings,
 )
+from meshd.host.workers.sandbox.shares import Share
 from meshd.scheduler.power.spacecraft import is_craft_file
 from protocols.errors import InputError, MeshError
 
@@ -101,7 +104,29 @@ def set_(
         values = split_places(values)
     config = load_config(folder, {key: values if key in LISTS else values[0]})
     _check_value(key, values)
+    if key == "share":
+        check_shares(folder, config.share)
     _change(folder, _changes(config, [key]), json)
+
+
+def check_shares(home: Path, shares: Sequence[str], *, are_new: bool = False) -> None:
+    """Refuse a share that would expose a home's secrets, and report one that does not exist.
+
+    Args:
+        are_new: Whether the shares were given for this start. A missing path is then an error.
+            Otherwise it is a warning, because a node must start even if its camera has failed.
+    """
+    if not shares:
+        return
+    from meshd.host.workers.sandbox.policy import private_folders  # imports ctypes
+
+    for share in map(Share.parse, shares):
+        share.check(private_folders(home))
+        if not os.access(share.path, os.F_OK):
+            message = f"--share {share}: there is no such folder or device"
+            if are_new:
+                raise InputError("bad-config", f"{message}; create it, or correct PATH or PATH:rw")
+            print_warning(f"{message}, so programs will not find it")
 
 
 def _check_value(key: str, values: list[str]) -> None:
@@ -219,6 +244,8 @@ def _changes(config: Config, keys: list[str]) -> dict[str, Any]:
             value = _absolute(value)
         if key == "craft" and is_craft_file(value):
             value = _absolute(value)
+        if key == "share":
+            value = [str(Share.parse(each)) for each in value]
         if key == "link":
             value = list(map(_absolute_rule, value))
         if key == "bootstrap":
@@ -254,7 +281,7 @@ def _change(home: Path, changes: dict[str, Any], json: bool) -> None:
     for key, value in changed.items():
         print_status(f"{key} is unset" if value is None else f"{key} = {_text(value)}")
     outcome = "takes effect at the next start" if changed else "is unchanged"
-    print_status(f"{home / FILE} {outcome}")
+    print_status(f"{home / (FILE if changes.keys() - NEWER_KEYS else NEWER_FILE)} {outcome}")
     for variable in (PREFIX + key.upper() for key in changes):
         if variable in os.environ:
             print_warning(f"{variable} is set and overrides the value in the file")

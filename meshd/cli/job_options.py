@@ -109,11 +109,12 @@ ShmOption = Annotated[
     ),
 ]
 NetworkOption = Annotated[
-    str,
+    str | None,
     typer.Option(
         "--network",
         metavar="host|none",
-        help="Network of the command: the node's (host), or only a localhost of its own (none).",
+        help="Network of the command: the node's (host), which a strict node refuses, or only a "
+        "localhost of its own (none). Default: whichever the node's --sandbox gives.",
     ),
 ]
 Files = Annotated[
@@ -285,7 +286,7 @@ class ContainerOptions:
     user: UserOption = None
     entrypoint: Entrypoint = None
     shm_size: ShmOption = None
-    network: NetworkOption = "host"
+    network: NetworkOption = None
 
     def to_keys(self) -> dict[str, Any]:
         """Return the keys of a job file.

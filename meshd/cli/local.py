@@ -15,8 +15,11 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.units import format_rate, parse_duration, parse_rate
+from meshd.cli.config import check_shares
 from meshd.cli.local_launch import launch
 from meshd.cli.output import Json, format_count, print_outcome, print_result, print_table
+from meshd.cli.sandbox_report import warn_of_sandbox
+from meshd.cli.up import SETTINGS
 from meshd.client.connection import CAPABILITY_VARIABLE, DAEMON_VARIABLE, Client
 from meshd.client.local_mesh import local_folder, node_home
 from meshd.host.adapters.home_folder import HOME_VARIABLE, home_folder
@@ -27,6 +30,8 @@ from meshd.host.adapters.terminal import (
     print_warning,
     working,
 )
+from meshd.host.config import check_settings, load_config
+from meshd.host.workers.sandbox.shares import Share
 from meshd.local.layout import LOCAL_NODES_MAX, LOCAL_SPEED_MAX, TopologyName, read_layout
 from meshd.local.links import LocalLink
 from meshd.local.logs import merged_logs
@@ -76,6 +81,8 @@ Speed = Annotated[
         f"{LOCAL_SPEED_MAX}. Default: 1, or the speed of the mesh that exists.",
     ),
 ]
+SandboxFlag = Annotated[str | None, typer.Option("--sandbox", help=SETTINGS["sandbox"])]
+ShareFlag = Annotated[list[str] | None, typer.Option("--share", help=SETTINGS["share"])]
 OneEnd = Annotated[str, typer.Argument(metavar="NODE", help="Name of one end of the link.")]
 OtherEnd = Annotated[str, typer.Argument(metavar="PEER", help="Name of the other end.")]
 Nodes = Annotated[
@@ -94,6 +101,8 @@ def up(
     home: ParentHome = None,
     json: Json = False,
     speed: Speed = None,
+    sandbox: SandboxFlag = None,
+    share: ShareFlag = None,
 ) -> None:
     """Start linked daemons on this machine that accept commands.
 
@@ -119,11 +128,13 @@ def up(
             message = f"--topology and --slots need a COUNT, but {size!r} is taken for a file"
             raise InputError("usage", f"{message}; in a file, write cables and hardware instead")
         layout = read_layout(Path(size), print_warning)
+    settings = _sandbox_settings(_folder(home), sandbox, share or [])
     with creating(_folder(home)) as existing:
         layout = layout or existing.layout.resized(count, topology)
         layout = layout.with_clock(existing.layout.clock, speed, time.time_ns())
-        mesh = existing.grow(layout, slots, launch)
+        mesh = existing.grow(layout, slots, launch, settings)
         nodes = [daemon.client.get("/v1/id") for daemon in mesh.daemons]
+    warn_of_sandbox(mesh.daemons[0].home, load_config(mesh.daemons[0].home, {}))
     if json:
         print_json({"folder": str(mesh.folder), "nodes": nodes, "clock": _clock(mesh)})
     else:
@@ -131,6 +142,15 @@ def up(
         print_table(("NAME", "PROCESS", "ID", "HOME"), rows, "")
         _print_clock(mesh)
         print_status("", *_instructions(mesh.folder, len(nodes), home))
+
+
+def _sandbox_settings(folder: Path, sandbox: str | None, share: list[str]) -> dict[str, Any]:
+    """Check the options --sandbox and --share, and return those that were given as settings."""
+    check_shares(folder, share, are_new=True)
+    settings: dict[str, Any] = {} if sandbox is None else {"sandbox": sandbox}
+    settings |= {"share": [str(Share.parse(each)) for each in share]} if share else {}
+    check_settings(settings)
+    return settings
 
 
 def _clock(mesh: LocalMesh) -> dict[str, Any] | None:

@@ -33,6 +33,7 @@ INHERITED = (
     "memory",
     "compute_speed",
     "sandbox",
+    "share",
     "label",
     "accelerator",
     "blobs_max_mb",

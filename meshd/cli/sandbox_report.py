@@ -4,35 +4,37 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import asdict
+from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
+from meshd.host.adapters.laboratory_folder import LaboratoryFolder
+from meshd.host.adapters.terminal import print_warning
+
 if TYPE_CHECKING:
-    from meshd.host.config import SandboxLevel
+    from meshd.host.config import Config, SandboxLevel
 
-_COMMANDS = {
-    "basic": "commands cannot reach the daemon's home or other jobs",
-    "strict": "commands reach only their own folder, without a network",
-    "off": "commands are not confined",
-    "refused": "commands are refused",
+_LEVELS = {
+    "strict": "programs reach only their own folder, the system and --share, without a network",
+    "basic": "programs reach only their own folder, the system and --share, and the network",
+    "off": "jobs can reach everything that this user can, including the node's key",
 }
-"""A description of each level at which commands can run."""
+"""A description of each level."""
 
-_RUNTIMES = {
-    "strict": "ONNX and WebAssembly are confined",
-    "basic": "ONNX and WebAssembly are confined only as under basic",
-    "off": "ONNX and WebAssembly are not confined",
+_UNCONFINED = {
+    "off": "your own commands run with all of your rights, and those of other nodes and of tokens "
+    "are refused without --sandbox off",
+    "refused": "commands are refused without --sandbox off",
 }
-"""A description of each level at which models and modules can run."""
+"""A description of what happens to commands on a machine that cannot confine them."""
 
 
 def describe_sandbox(sandbox: Mapping[str, str]) -> str:
     """Return one line that says what is in force, given the `sandbox` of a daemon's status."""
-    if sandbox["level"] == "off":
-        return "off: jobs can reach everything that this user can, including the node's key"
-    in_force = f"{_COMMANDS[sandbox['commands']]}; {_RUNTIMES[sandbox['runtimes']]}"
-    if not sandbox["obstacle"]:
-        return f"{sandbox['level']}: {in_force}"
-    return f"{sandbox['level']} cannot be enforced in full, as {sandbox['obstacle']}: {in_force}"
+    level = sandbox["level"]
+    if not sandbox["obstacle"] or sandbox["commands"] not in _UNCONFINED:
+        return f"{level}: {_LEVELS[level]}"
+    in_force = f"{_UNCONFINED[sandbox['commands']]}; ONNX and WebAssembly are not confined"
+    return f"--sandbox {level} cannot be enforced, as {sandbox['obstacle']}: {in_force}"
 
 
 def judge_sandbox(
@@ -40,14 +42,22 @@ def judge_sandbox(
 ) -> tuple[Literal["ok", "warning", "failed"], str]:
     """Return the state of the doctor's check of a sandbox, and its advice."""
     if sandbox["level"] == "off":
-        return "warning", "basic is recommended: restart with meshd up --sandbox basic"
+        return "warning", "strict is recommended: restart with meshd up --sandbox strict"
+    advice = "use Linux with user namespaces, or with Landlock and version 6.2 or later"
     if allows_commands and sandbox["commands"] == "refused":
-        return "failed", "to run commands with less protection, restart with --sandbox basic"
-    if allows_commands and sandbox["commands"] == "off":
-        return "warning", "allow user namespaces, try --sandbox strict, or use --no-allow-command"
-    if sandbox["runtimes"] != "strict":
-        return "warning", "run the daemon as a user of its own, or on Linux 6.2 or later"
-    return "ok", ""
+        return "failed", f"{advice}; to run commands unconfined, restart with --sandbox off"
+    return ("warning", advice) if sandbox["obstacle"] else ("ok", "")
+
+
+def warn_of_sandbox(home: Path, config: Config) -> None:
+    """Warn if a daemon that is about to start allows commands, but cannot confine them."""
+    if config.allow_command:
+        from meshd.host.workers.sandbox.policy import Sandbox  # most commands do not need ctypes
+
+        is_local = LaboratoryFolder.of_home(home) is not None
+        actual = Sandbox(config.sandbox, is_local=is_local).enforcement
+        if actual.obstacle:
+            print_warning(describe_sandbox({"level": config.sandbox, **asdict(actual)}))
 
 
 def expected_sandbox(level: SandboxLevel) -> dict[str, str]:

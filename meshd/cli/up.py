@@ -15,7 +15,7 @@ from typing import Annotated, Any, get_type_hints
 import typer
 
 from meshd.base.intake.places import split_places
-from meshd.cli.config import describe_remembered, remember
+from meshd.cli.config import check_shares, describe_remembered, remember
 from meshd.cli.detach import fork_daemon
 from meshd.cli.output import (
     NO_OPERATOR_WARNING,
@@ -28,6 +28,7 @@ from meshd.cli.output import (
     Terminals,
     print_outcome,
 )
+from meshd.cli.sandbox_report import warn_of_sandbox
 from meshd.client.connection import Client
 from meshd.client.daemon_exit import await_exit
 from meshd.host.adapters.address import split_address
@@ -83,9 +84,10 @@ SETTINGS: dict[str, Any] = {
     "the daemon's own Python and those on its PATH.",
     "environments_max_mb": "Disk space for the cached Python environments and unpacked images of "
     "jobs, such as 20G, or in MiB. Default: 8192.",
-    "sandbox": "Limit jobs' reach: basic (all but this daemon's home and other jobs' folders), "
-    "strict (only their own folder, and no network) or off. Default: basic, or off in a home of "
-    "release 0.1.0 or 0.2.0.",
+    "sandbox": "Limit programs' reach: strict (their own folder, the system and --share, and no "
+    "network), basic (the same files, and this node's network) or off. Default: strict.",
+    "share": "Folder or device that this node's programs may read, as PATH, or also change, as "
+    "PATH:rw. Can be repeated. Default: none.",
     "accept_jobs": "Whether to run jobs submitted at other nodes: yes, no, or auto (only if all of "
     "this node's addresses are loopback, and never those of another operator). Default: auto.",
     "trust": "Trust the nodes certified by the operator in this operator.toml file. Can be "
@@ -284,6 +286,8 @@ def _start(
     if config.access and config.satellite:
         print_warning("--access adds nothing on a satellite: give it to the ground node")
     _check_new_addresses(flags["listen"] or (), folder)
+    check_shares(folder, config.share, are_new=bool(flags["share"]))
+    warn_of_sandbox(folder, config)
     make_room_to_start(folder)  # Do this before forking: a daemon cannot log to a full disk.
     if new_store:
         from meshd.cli.backup import warn_of_lost_revocations
@@ -319,12 +323,10 @@ def _start(
 
 def _renew_store(home: Path) -> None:
     """Move the daemon's database aside and create an empty one, for `--new-store`."""
-    from meshd.host.adapters.home_age import mark_if_new
     from meshd.host.adapters.home_lock import HomeLock
     from meshd.host.adapters.store import Store
 
     with HomeLock(home), closing(Store(home / STORE)) as store:
-        mark_if_new(home)
         kept = set_store_aside(home)
         store.open()
     print_warning("starting with an empty store" + (f"; the old one is {kept}" if kept else ""))

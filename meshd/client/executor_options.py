@@ -66,7 +66,7 @@ class WorkerOptions(TypedDict, total=False):
     shm_mb: int
     """The size of /dev/shm in the image, in mebibytes."""
     network: str
-    """The workers' network: "host" by default, or "none" for only a loopback interface each."""
+    """The workers' network: "host" for the node's, or "none" for a loopback interface each."""
     name: str
     """The start of the names of the workers' jobs. The default is the name of the script."""
     labels: Sequence[str]

@@ -35,7 +35,7 @@ _JOB_KEYS = ("files", "env", "image", "user", "entrypoint", "shm_mb", "network")
 _LIMIT_OF_OPTION = {"memory_mb": "memory_mb", "folder_mb": "scratch_mb"}
 """The key in a job's `limits` that each option sets."""
 
-_ABSENT: tuple[object, ...] = (None, "", [], (), "host")
+_ABSENT: tuple[object, ...] = (None, "", [], ())
 """The values with which an option sets nothing."""
 
 
@@ -56,7 +56,7 @@ class ResidentOptions(TypedDict, total=False):
     user: str | int | None
     entrypoint: str | Sequence[str] | None
     shm_mb: int | None
-    network: str
+    network: str | None
     library: Library | None
 
 

@@ -77,7 +77,7 @@ class _Keys(msgspec.Struct, forbid_unknown_fields=True, rename="kebab"):
     user: str | int = ""
     entrypoint: str | tuple[str, ...] = ""
     shm_size: str | int = ""
-    network: Literal["host", "none"] = "host"
+    network: Literal["host", "none"] | None = None
 
 
 class _Meshd(msgspec.Struct, forbid_unknown_fields=True):

@@ -49,7 +49,7 @@ class HostFacts(msgspec.Struct, frozen=True, omit_defaults=True):
     has_orbits: bool = True
     """Whether the host has a constellation from which it makes contact plans."""
     refuses_commands: bool = False
-    """Whether the host runs no commands because it cannot enforce its strict sandbox."""
+    """Whether the host runs no commands because it cannot confine them."""
     user_names: dict[str, str] = {}
     """The names of the users whom the answer may mention, by their ids."""
 

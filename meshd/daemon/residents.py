@@ -24,6 +24,7 @@ from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.access.programs import ProgramIdentity
 from meshd.daemon.api.program_channel import serve_channel
 from meshd.daemon.node_ports import ResidentOrder
+from meshd.daemon.sandbox import origin_refusal
 from meshd.host.adapters.home_folder import resident_folder
 from meshd.host.adapters.owner_files import record_owner
 from meshd.host.adapters.terminal import print_warning
@@ -115,6 +116,11 @@ class ResidentRunner:
         await self._guard.ready.wait()
         if deletion := self._deletions.get(order.program):
             await deletion.wait()
+        origins = [order.owner.origin] if order.owner else []
+        if refusal := origin_refusal(self._home, self._host.pool.sandbox, origins):
+            del self.processes[order.run]
+            self._host.post(ResidentEnded(order.run, f"{refusal} [command-not-allowed]", ""))
+            return
         if order.owner:
             await trio.to_thread.run_sync(record_owner, self._home, order.owner)
         try:

@@ -22,6 +22,8 @@ from meshd.host.adapters.clock import format_epoch
 from meshd.host.adapters.craft_files import read_craft
 from meshd.host.adapters.processes import replace_process
 from meshd.host.config import PREFIX, RIVALS, Config, load_config, up_command
+from meshd.host.workers.sandbox.policy import private_folders
+from meshd.host.workers.sandbox.shares import Share
 from protocols.certificate import decode_certificate
 from protocols.errors import MeshError, ProtocolError
 from protocols.types import NodeId
@@ -55,6 +57,8 @@ class Restarter:
         try:
             config = load_config(context.home, flags, self._environment)
             read_craft(config.craft)
+            for share in map(Share.parse, config.share):
+                share.check(private_folders(context.home))
             policy = ClosedHome(context.home, config, context.me, context.site).policy()
             if (config.site, config.epoch) == (context.config.site, context.config.epoch):
                 now = context.clock.now()

@@ -2,27 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from meshd.base.distribution import has_runtime
 from meshd.daemon.api.schema import SandboxStatus
 from meshd.daemon.api.socket_path import outside_folders
-from meshd.host.adapters.home_age import mark_if_new
+from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.certificate_authority import KEY
+from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.config import Config
-from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.host.workers.sandbox.policy import UNCONFINED_ADVICE, Sandbox
+from meshd.node.node import Node
+from meshd.scheduler.jobs.job_ids import IdKind, parse_id
+from protocols.types import NodeId
+
+_MARKER = "sandboxed"
+"""Name of the file without which release 0.10.0 would run a used home's jobs unconfined."""
 
 
 @contextmanager
-def hidden_from_jobs(home: Path, sandbox: Sandbox) -> Iterator[None]:
+def hidden_from_jobs(home: Path, sandbox: Sandbox, trust: Iterable[str] = ()) -> Iterator[None]:
     """Hide a locked home and its control socket from jobs while its daemon runs.
+
+    Args:
+        trust: The files of the trusted operators. A key that lies beside one is hidden too.
 
     Raises:
         MeshError: If the home cannot be written, or the control socket has no private folder.
     """
-    mark_if_new(home)
-    sandbox.hide(*outside_folders(home))
+    if not (home / _MARKER).exists():
+        write_atomically(home / _MARKER, b"Release 0.10.0 needs this file to confine jobs.\n")
+    keys = (Path(path).expanduser().resolve().parent / KEY for path in trust)
+    sandbox.hide(*outside_folders(home), *filter(os.path.exists, keys))
     with sandbox.hiding_home(home):
         yield
 
@@ -30,11 +44,40 @@ def hidden_from_jobs(home: Path, sandbox: Sandbox) -> Iterator[None]:
 def runnable_kinds(config: Config, sandbox: Sandbox) -> tuple[str, ...]:
     """Return the kinds of shard that a daemon accepts.
 
-    Each kind needs its runtime to be installed. Commands are refused if `strict` is unenforceable.
+    Each kind needs its runtime to be installed. Commands are refused if nothing can confine them.
     """
     is_refused = sandbox.enforcement.commands == "refused"
     installed = filter(has_runtime, config.kinds)
     return tuple(kind for kind in installed if not (is_refused and kind == "command"))
+
+
+def origin_refusal(home: Path, sandbox: Sandbox, origins: Iterable[NodeId]) -> str:
+    """Return why a command from some nodes is refused, or "" if it may run.
+
+    On a machine that cannot confine commands, a local mesh runs only those of its own daemons.
+    """
+    laboratory = sandbox.enforcement.obstacle and LaboratoryFolder.of_home(home)
+    if not laboratory or laboratory.read().names.keys() >= set(origins):
+        return ""
+    return _not_the_owners(sandbox)
+
+
+def shard_refusal(home: Path, sandbox: Sandbox, node: Node, run: str) -> str:
+    """Return why the command of a shard is refused, as in `origin_refusal`, or "" if it may run."""
+    if not sandbox.enforcement.obstacle or LaboratoryFolder.of_home(home) is None:
+        return ""
+    held = next((each for _, each in node.scheduler.runner.view() if each.run == run), None)
+    if held is None or not (held.offer.user or "resident-").startswith("resident-"):
+        return _not_the_owners(sandbox)
+    origins = [held.scheduler, *held.offer.guardians[:1]]
+    if parse_id(held.offer.job).kind is not IdKind.USER:  # It may be on behalf of any member.
+        origins += node.router.directory.members
+    return origin_refusal(home, sandbox, origins)
+
+
+def _not_the_owners(sandbox: Sandbox) -> str:
+    cause = f"this node cannot confine commands, as {sandbox.enforcement.obstacle}"
+    return f"{cause}, so it refuses those of tokens and of other meshes' nodes; {UNCONFINED_ADVICE}"
 
 
 def sandbox_status(sandbox: Sandbox) -> SandboxStatus:

@@ -62,7 +62,8 @@ class DemoFacts(msgspec.Struct, frozen=True):
 def held_environment(config: Config, slots: int | None = None) -> DaemonEnvironment:
     """Return what a demo's daemons share, with a clock that waits at its epoch for release."""
     clock = HeldClock(parse_instant(config.epoch), config.speed)
-    return DaemonEnvironment(clock, WorkerPool(slots, sandbox=Sandbox(config.sandbox)))
+    sandbox = Sandbox(config.sandbox, is_local=True)
+    return DaemonEnvironment(clock, WorkerPool(slots, sandbox=sandbox))
 
 
 @dataclass(slots=True)

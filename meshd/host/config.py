@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import stat
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -31,7 +31,6 @@ from meshd.base.units import parse_duration, parse_mebibytes
 from meshd.core.storage import Retention
 from meshd.host.adapters.address import host_and_port, split_address
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
-from meshd.host.adapters.home_age import predates_sandbox
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.setting_units import AGES, RETENTION_MAX_NS, respell_units
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
@@ -54,6 +53,12 @@ PREFIX = "MESHD_"
 FILE = "config.toml"
 """Name of the configuration file in the daemon's home."""
 
+NEWER_FILE = "config-0.11.toml"
+"""Name of the file that stores `NEWER_KEYS`, and that is read as a part of config.toml."""
+
+NEWER_KEYS = ("share",)
+"""The settings that would keep release 0.10.0 from starting if config.toml had them."""
+
 LISTS = (
     "listen",
     "announce",
@@ -67,6 +72,7 @@ LISTS = (
     "label",
     "accelerator",
     "python",
+    "share",
 )
 """The settings that take a list of values. A single string is accepted as a list of one."""
 
@@ -204,10 +210,13 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     environments_max_mb: Annotated[int, Meta(ge=1)] = 8_192
     """Disk space for cached Python environments and unpacked container images, in MiB. The least
     recently used are evicted."""
-    sandbox: SandboxLevel = "basic"
-    """Level of the jobs' sandbox. `basic` hides the daemon's home and other jobs' folders, `strict`
-    leaves a job only its own folder and no network, and `off` confines nothing. Defaults to `off`
-    in a home that release 0.1.0 or 0.2.0 has used.
+    sandbox: SandboxLevel = "strict"
+    """Level of the sandbox. `strict` leaves a program its own folder, the system and `share`, and
+    no network. `basic` adds the node's network, and `off` confines nothing.
+    """
+    share: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
+    """Folders and devices that this node's programs may read, each as PATH, or also change, as
+    PATH:rw. It is saved in `config-0.11.toml`.
     """
     accept_jobs: Literal["auto", "yes", "no"] = "auto"
     """Whether to run work submitted by other nodes. `auto` does so only if all listen and announce
@@ -351,8 +360,6 @@ def load_config(
     """
     layers = _layers(home, flags, os.environ if environ is None else environ)
     merged = {key: value for layer in layers for key, value in layer.items()}
-    if predates_sandbox(home):
-        merged.setdefault("sandbox", "off")
     config = _convert(ParsedDocument(merged, source="the command line"), is_stored=False)
     if faults := list(_merged_faults(config)):
         stored = [fault for fault in faults if fault.place[0] in layers[0]]
@@ -396,9 +403,11 @@ def _layers(
     given = {key: value for key, value in flags.items() if value is not None}
     above = environment | given
     replaced = {*RETIRED, *above, *(rival for key, rival in RIVALS.items() if above.get(key))}
-    document = _read_file(home)
-    file = {key: value for key, value in document.data.items() if key not in replaced}
-    _convert(replace(document, data=file))
+    file: dict[str, Any] = {}
+    for document in (_read_file(home, NEWER_FILE), _read_file(home)):
+        kept = {key: value for key, value in document.data.items() if key not in replaced}
+        _convert(replace(document, data=kept))
+        file |= kept
     return [file, environment, given]
 
 
@@ -447,28 +456,37 @@ def _api_faults(config: Config) -> Iterator[str]:
         )
 
 
-def read_settings(home: Path) -> dict[str, Any]:
-    """Return the unvalidated contents of config.toml, or an empty dict if there is no such file.
+def read_settings(home: Path, names: Iterable[str] = (NEWER_FILE, FILE)) -> dict[str, Any]:
+    """Return the unvalidated contents of the files of settings, which need not exist.
 
     Raises:
         InputError: "bad-config" if the file cannot be read or is not valid TOML.
     """
-    return _read_file(home).data
+    return {key: value for name in names for key, value in _read_file(home, name).data.items()}
 
 
 def write_settings(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Update config.toml atomically and return the entries that actually changed.
+    """Update the files of settings and return the entries that actually changed.
 
-    A value of None removes its key.
+    A value of None removes its key. Any of `NEWER_KEYS` that config.toml has is moved out of it.
 
     Raises:
-        MeshError: "unwritable-file" if the file cannot be written.
+        MeshError: "unwritable-file" if a file cannot be written.
     """
     before = read_settings(home)
-    path = (home / FILE).resolve()
+    wanted = before | dict(changes)
+    _write_file(home, NEWER_FILE, {key: wanted.get(key) for key in NEWER_KEYS})
+    _write_file(home, FILE, {**changes, **dict.fromkeys(NEWER_KEYS)})
+    return {key: value for key, value in changes.items() if before.get(key) != value}
+
+
+def _write_file(home: Path, name: str, changes: Mapping[str, Any]) -> None:
+    """Update one file of settings atomically, unless it has the values already."""
+    before = read_settings(home, [name])
+    path = (home / name).resolve()
     changed = {key: value for key, value in changes.items() if before.get(key) != value}
     if not changed:
-        return {}
+        return
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         path.touch(mode=0o600)
@@ -478,11 +496,10 @@ def write_settings(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
     except OSError as error:
         raise unwritable_error(path, error) from None
     write_atomically(path, text.encode(), mode)
-    return changed
 
 
-def _read_file(home: Path) -> ParsedDocument:
-    path = home / FILE
+def _read_file(home: Path, name: str = FILE) -> ParsedDocument:
+    path = home / name
     try:
         return (
             parse_toml(read_user_settings(path), str(path)) if path.exists() else ParsedDocument({})

@@ -100,8 +100,17 @@ class LocalMesh:
             nodes.append(node)
         return nodes, links.view()
 
-    def grow(self, layout: LocalLayout, slots: int | None, launch: Launch) -> LocalMesh:
+    def grow(
+        self,
+        layout: LocalLayout,
+        slots: int | None,
+        launch: Launch,
+        sandbox: Mapping[str, Any] | None = None,
+    ) -> LocalMesh:
         """Start the missing daemons of a layout, open its links, and return the resulting mesh.
+
+        Args:
+            sandbox: The settings `sandbox` and `share`, as far as they were given.
 
         Raises:
             InputError: "usage" if the daemons or links that exist would have to change.
@@ -114,12 +123,17 @@ class LocalMesh:
                 raise InputError(
                     "usage", f"the local mesh runs with other --slots; {REMOVAL_ADVICE}"
                 )
+        for daemon in filter(LocalDaemon.pid, self.daemons):
+            saved = {"sandbox": "strict"} | read_settings(daemon.home)
+            for key in (key for key, value in (sandbox or {}).items() if saved.get(key) != value):
+                advice = "to change it, first stop the daemons with: meshd local kill '*'"
+                raise InputError("usage", f"the local mesh runs with another --{key}; {advice}")
         groups = connected_groups(layout.members, (cable.between for cable in layout.cables))
         if len(groups) > 1 and not layout.clock:
             print_warning(f"no cables lead from {groups[0][0]} to {groups[1][0]}")
         write_atomically(self.folder / LAYOUT, msgspec.json.encode(layout))
         mesh = LocalMesh(self.folder, layout)
-        mesh._launch(mesh.daemons, launch, slots)
+        mesh._launch(mesh.daemons, launch, slots, sandbox)
         with working("linking the daemons"):
             links = mesh.links
             mesh._register(links, layout.members)
@@ -162,18 +176,26 @@ class LocalMesh:
         return new
 
     def _launch(
-        self, daemons: Sequence[LocalDaemon], launch: Launch, slots: int | None = None
+        self,
+        daemons: Sequence[LocalDaemon],
+        launch: Launch,
+        slots: int | None = None,
+        sandbox: Mapping[str, Any] | None = None,
     ) -> list[str]:
         """Start the stopped ones of some daemons. `meshd config set` overrides their hardware."""
         flags: dict[Path, dict[str, Any]] = {}
         stopped = [daemon for daemon in daemons if daemon.state() == "stopped"]
         for daemon in daemons:
             self._laboratory.enrol(daemon.home)
+        first = read_settings(self.daemons[0].home)  # A new daemon is confined as that one is.
+        inherited = {key: first[key] for key in ("sandbox", "share") if key in first}
         for daemon in stopped:
             saved = read_settings(daemon.home)
             hardware = self.layout.settings.get(daemon.name, {})
             flags[daemon.home] = {
                 **{key: value for key, value in hardware.items() if key not in saved},
+                **({} if saved else inherited),
+                **(sandbox or {}),
                 **({"slots": slots} if slots else {}),
                 **(self.layout.clock.flags() if self.layout.clock else {}),
                 "name": daemon.name,

@@ -41,6 +41,7 @@ STATE_FILES = (
     *("models.json", "model-terms.json", TOMBSTONES, "endpoint.json"),
     *(STREAMS, "exposed.json", "forwards.json", "watches.json", "listening", "interfaces.json"),
     *("passes.json", "elements.json", "sky-site.json", "sky-rules", "sky-rules-?"),
+    "config-0.11.toml",
 )
 """Patterns of the daemon's small files, which are copied as of the same instant as the store."""
 

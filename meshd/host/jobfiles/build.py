@@ -267,7 +267,7 @@ def _work(
         **({} if work.user is None else {"user": str(work.user)}),
         **({} if work.entrypoint is None else {"entrypoint": list(work.entrypoint_arguments)}),
         **({} if work.shm_mb is None else {"shm_mb": work.shm_mb}),
-        **({} if work.network == "host" else {"network": work.network}),
+        **({} if work.network is None else {"network": work.network}),
     }
 
 

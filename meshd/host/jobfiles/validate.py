@@ -87,7 +87,7 @@ def work_faults(work: WorkSpec | JobSpec | StageSpec, verify: str) -> Iterator[t
     for key in ("user", "entrypoint", "shm_mb"):
         if getattr(work, key) not in (None, UNSET) and not work.image:
             yield key, f"{key!r} applies only inside a container image: add 'image', or remove it"
-    if work.network == "none" and work.kind != "command":
+    if work.network and work.kind != "command":
         yield "network", "'network' applies only to kind command: other kinds have no network"
     limits = work.limits
     if limits.reservation_mb > limits.memory_mb:

@@ -50,10 +50,10 @@ class Interpreter(msgspec.Struct, frozen=True):
 
     @property
     def folders(self) -> tuple[Path, ...]:
-        """The folders that a sandboxed command must be able to read in order to run this Python."""
+        """The paths that a sandboxed command must be able to read in order to run this Python."""
         base = (Path(self.base_prefix, name) for name in ("bin", "lib", "lib64"))
         own = Path(self.prefix) if self.prefix != self.base_prefix else Path(self.program).parent
-        return tuple(folder for folder in (*base, own) if folder.is_dir())
+        return tuple(path for path in (*base, own, Path(self.program)) if path.exists())
 
 
 def own_interpreter() -> dict[str, Interpreter]:

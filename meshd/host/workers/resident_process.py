@@ -27,6 +27,7 @@ from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.resident_folders import mark_of, sole_use
 from meshd.host.workers.resident_log import LogBatcher
 from meshd.host.workers.run_blobs import RunBlobs
+from meshd.host.workers.sandbox.advice import sandbox_advice
 from meshd.host.workers.scratch import scratch_folder
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
@@ -157,7 +158,8 @@ class ResidentProcess:
             if reply.code == STARTED:
                 self._host.post(ResidentStarted(self._order.run, account))
         if reply.code == "command-failed":
-            return ": ".join(filter(None, (reply.message, log.last_line())))
+            advice = sandbox_advice(log.last_line(), worker.confinement)
+            return ": ".join(filter(None, (reply.message, log.last_line()))) + advice
         if reply.code == "ok":
             return ""
         self.code = reply.code

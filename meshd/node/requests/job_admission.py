@@ -43,7 +43,15 @@ from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.job_keys import beside_faults, check_keys
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import MALFORMED, InputError, MeshError
-from protocols.features import DRAINED, accelerators_in, best_first, features_of, guardian_features
+from protocols.features import (
+    DRAINED,
+    HOST_NETWORK,
+    accelerators_in,
+    best_first,
+    features_of,
+    guardian_features,
+    unsupported,
+)
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
 from protocols.platforms import image_platforms_in, pythons_in
 from protocols.record import Beacon
@@ -195,6 +203,7 @@ def _candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
         return [node_for_command(context, spec)]
     _check_named_nodes(context, spec)
     beacons = _usable_beacons(context, spec)
+    _check_network(context, spec, beacons)
     relay = context.me if context.node.config.is_relay else None
     is_too_old = context.node.router.directory.is_too_old
     has_workers = any(
@@ -249,6 +258,24 @@ def _check_named_nodes(context: RequestContext, spec: JobSpec) -> None:
         raise MeshError("no-candidates", f"{message}; upgrade it, or leave it out")
 
 
+def _check_network(context: RequestContext, spec: JobSpec, beacons: dict[NodeId, Beacon]) -> None:
+    """Raise "no-candidates" if a job asks for the node's network, and no node would give it."""
+    if HOST_NETWORK in features_of(spec):
+        named = spec.placement.nodes or beacons
+        nodes = [n for n in named if n not in beacons or offers_kind(beacons[n], "command")]
+        if nodes and all(network_refusal(context, node, spec) for node in nodes):
+            reason = network_refusal(context, nodes[0], spec)
+            raise MeshError("no-candidates", f"{context.names.name_of(nodes[0])} {reason}")
+
+
+def network_refusal(context: RequestContext, node: NodeId, spec: JobSpec) -> str:
+    """Say why a node refuses a job's explicit `--network host`, or return ""."""
+    wanted = features_of(spec) & {HOST_NETWORK}
+    if unsupported(wanted, advertised_by(context.node.router, node)):
+        return "refuses --network host under --sandbox strict; start it with --sandbox basic"
+    return ""
+
+
 def _check_kind(
     context: RequestContext, spec: JobSpec, beacons: dict[NodeId, Beacon], kind: str
 ) -> None:
@@ -266,7 +293,7 @@ def _check_kind(
     elif kind == "command":
         message += "; start one with --allow-command"
         if context.facts.refuses_commands:
-            message += "; this node takes none, because it cannot enforce --sandbox strict"
+            message += "; this node cannot confine them, and would need --sandbox off"
     elif len(working) > len(closed):
         message += f"; install {RUNTIME_PACKAGES[kind]} on one, and restart it"
     if closed:
@@ -345,7 +372,7 @@ def lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
     if kind != "command":
         return f"runs no work of kind {kind!r}, which needs the package {RUNTIME_PACKAGES[kind]}"
     if node == context.me and context.facts.refuses_commands:
-        return "takes no commands, because it cannot enforce --sandbox strict"
+        return "cannot confine commands, and would need --sandbox off"
     return "would need --allow-command"
 
 

@@ -102,8 +102,8 @@ def admit_program(world: World, spec: JobSpec) -> None:
                 "a client's shards save no checkpoints on simulated nodes, so an interrupted one "
                 'starts over: test `checkpoint_s` with driver="real"'
             )
-        if work.kind == "command" and (actual := Sandbox("basic").enforcement).commands == "off":
-            world.recorder.warn(f"commands run without a sandbox: {actual.obstacle}")
+        if work.kind == "command" and (obstacle := Sandbox("strict").enforcement.obstacle):
+            world.recorder.warn(f"commands run without a sandbox: {obstacle}")
 
 
 class RealShards:
@@ -115,7 +115,7 @@ class RealShards:
 
     def __init__(self, check_interrupt: Callable[[], None] = lambda: None) -> None:
         self._check_interrupt = check_interrupt
-        self.sandbox = Sandbox("basic")
+        self.sandbox = Sandbox("strict", is_local=True)
         self._pool: _PoolThread | None = None
         self._cleanup = ExitStack()
 

@@ -6,10 +6,10 @@ import os
 from pathlib import Path
 
 import pytest
+from meshd.host.adapters.home_age import mark_if_new
 
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.daemon.sandbox import runnable_kinds
-from meshd.host.adapters.home_age import mark_if_new
 from meshd.host.config import Config, load_config
 from meshd.host.workers.sandbox import peers, policy
 from meshd.host.workers.sandbox.beneath import open_beneath

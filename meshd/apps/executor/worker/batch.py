@@ -13,6 +13,7 @@ from typing import Any
 
 from .frames import PLAIN_TYPES
 from .pickler import CALLER_PACKAGE, ScriptPickler
+from .start_method import fork_if_sockets_are_denied
 from .state import SCRIPT
 
 RESULTS_MAGIC = b"meshd values, Python "
@@ -24,6 +25,7 @@ def main(function_pickle: bytes) -> None:
     result = Path("out", "result").absolute()
     os.dup2(2, 1)  # What the function prints belongs in the job's log.
     items = Path("in", "0").read_bytes()
+    fork_if_sockets_are_denied()
     SCRIPT.install()
     function = SCRIPT.loads(function_pickle, unpickle)
     values = []

@@ -30,6 +30,7 @@ from .results import failure_of, pickle_result
 from .settings import apply_settings
 from .shared_memory import COPIES, take_writes
 from .spans import RunningSpan, SpanItems, restored
+from .start_method import fork_if_sockets_are_denied
 from .state import SCRIPT, VALUES
 from .stopping import Interrupter
 from .variables import VariableReports
@@ -355,6 +356,7 @@ def _load_arguments(pickles: bytes | list[bytes]) -> Any:
 
 def main() -> None:
     """Serve the caller on the socket that is this process's standard input."""
+    fork_if_sockets_are_denied()
     pipe = Pipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     log = os.dup(2)  # The job's log, whose end explains a crash.

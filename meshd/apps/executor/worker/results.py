@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import io
 import pickle
 import re
+import socket
 import traceback
 from contextlib import suppress
 from typing import Any, TypeAlias
@@ -12,6 +14,12 @@ from typing import Any, TypeAlias
 from .frames import FrameKind
 from .pickler import CALLER_PACKAGE, ScriptPickler
 from .pipe import Pipe
+
+_CHAIN_MAX = 16
+"""Maximum number of chained exceptions in which an error of the sandbox is sought."""
+
+_OFFLINE = (errno.ENETUNREACH, errno.ECONNREFUSED, errno.EACCES)
+"""The errors of a socket in a sandbox without the node's network."""
 
 PART_BYTES = 1 << 20
 """Size of the pieces in which a large result is streamed while it is being pickled."""
@@ -59,6 +67,9 @@ def failure_of(error: BaseException) -> Failure:
     if isinstance(error, FileNotFoundError) and error.filename is not None:
         with suppress(Exception):  # A subclass may be frozen.
             error.add_note("A worker has only the executor's `files` and those that calls save.")
+    if remedy := _sandbox_remedy(error):
+        with suppress(Exception):
+            error.add_note(f"If the node's sandbox is the cause, start the node with {remedy}.")
     frames = error.__traceback__ and error.__traceback__.tb_next
     text = "".join(traceback.format_exception(type(error), error, frames))
     summary = "".join(traceback.format_exception_only(error)).strip()
@@ -68,6 +79,20 @@ def failure_of(error: BaseException) -> Failure:
             if not has_own_reducers or _message(copy) == _message(error):
                 return _pickled(error, CALLER_PACKAGE, has_chain, has_own_reducers), summary, text
     return None, summary, text
+
+
+def _sandbox_remedy(error: BaseException) -> str:
+    """Return the options that may help against an exception or those that have led to it, or ""."""
+    chain = [error]
+    while (earlier := chain[-1].__context__) is not None and len(chain) < _CHAIN_MAX:
+        chain.append(earlier)
+    for each in (each for each in chain if isinstance(each, OSError)):
+        if str(each.filename).startswith("/"):
+            if each.errno in (errno.ENOENT, errno.EACCES, errno.EROFS):
+                return "--share PATH or --share PATH:rw"
+        elif isinstance(each, socket.gaierror) or (each.errno in _OFFLINE and not each.filename):
+            return "--sandbox basic, which gives programs its network"
+    return ""
 
 
 def _pickled(error: BaseException, package: str, has_chain: bool, has_own_reducers: bool) -> bytes:

@@ -216,11 +216,14 @@ class SandboxStatus(msgspec.Struct):
     level: str
     """The level that was asked for: "basic", "strict" or "off"."""
     commands: str
-    """The level at which commands run, or "refused" if "strict" cannot be enforced."""
+    """The level at which commands run, or "refused" if this machine cannot confine them.
+
+    A local mesh then reports "off", which applies only to its owner's commands.
+    """
     runtimes: str
     """The level at which ONNX models and WebAssembly modules run."""
     obstacle: str
-    """The reason that this machine cannot enforce the level in full; empty if it can."""
+    """The reason that this machine cannot confine programs; empty if it can."""
     image_obstacle: str
     """The reason that this machine cannot run commands in container images; empty if it can."""
 

@@ -260,6 +260,8 @@ class Worker:
         prepared = names_in_work(folder) if is_command else set()
         if assignment.confinement is not None and assignment.confinement.image is not None:
             prepared |= assignment.confinement.image.provided_names()
+            shared = (*assignment.confinement.read_only, *assignment.confinement.writable)
+            prepared |= {os.fsdecode(path).split("/")[1] for path in shared}
         obstacle = folder.unpack_passed(shard, blobs, prepared)
         if shard.passed_files:
             prepared.add(PASSED_FOLDER)

@@ -13,7 +13,7 @@ import os
 import shutil
 import stat
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 from meshd.core import RunShard
@@ -28,7 +28,9 @@ from meshd.host.workers.child.process_tree import (
     written_bytes,
 )
 from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.sandbox.confinement import Confinement
 from meshd.host.workers.sandbox.image_root import changes_folder
+from meshd.host.workers.sandbox.mounts import FILE_BYTES
 from protocols.errors import MeshError
 
 SAMPLE_S = 0.05
@@ -164,15 +166,21 @@ class ResidentFileWatch(FileWatch):
 
 
 class MemoryWatch:
-    """Checks the resident memory of a command's processes, counting each shared page once."""
+    """Checks the resident memory of a command's processes, counting each shared page once.
 
-    def __init__(self, bytes_max: int) -> None:
+    Args:
+        temporary: The result of `temporary_space` for the command.
+    """
+
+    def __init__(self, bytes_max: int, temporary: int | None = None) -> None:
         self._bytes_max = bytes_max
+        self._temporary = temporary
         self._due = 0.0
         self._was_above = False
 
     def sample(self, pids: Collection[int]) -> None:
         """Raise MeshError "memory-limit" if the processes together hold more than the limit."""
+        self.check_temporary_files()
         resident = [resident_bytes(pid) for pid in pids]
         if sum(resident) <= self._bytes_max:
             self._was_above = False
@@ -192,6 +200,17 @@ class MemoryWatch:
         """Check the files in the private /dev/shm of a process, which need not be mapped."""
         with contextlib.suppress(OSError):  # the process has ended
             self.check_process(shutil.disk_usage(f"/proc/{pid}/root/dev").used)
+
+    def check_temporary_files(self) -> None:
+        """Raise MeshError "memory-limit" if the files in /tmp and /dev/shm exceed the limit."""
+        if self._temporary is None:
+            return
+        space = os.fstatvfs(self._temporary)
+        content = (space.f_blocks - space.f_bfree) * space.f_frsize
+        if content + (space.f_files - space.f_ffree) * FILE_BYTES > self._bytes_max:
+            code, message = limits.out_of_memory(self._bytes_max)
+            advice = "its files in /tmp and /dev/shm are in memory, whereas $TMPDIR is on the disk"
+            raise MeshError(code, f"{message}; {advice}")
 
     def check_process(self, size: int) -> None:
         """Raise MeshError "memory-limit" if one process that held `size` bytes broke the limit."""
@@ -221,6 +240,22 @@ class PortWatch:
         if port is not None:
             self._due = math.inf
             self._report(port)
+
+
+@contextlib.contextmanager
+def temporary_space(pid: int, confinement: Confinement | None) -> Iterator[int | None]:
+    """Yield a descriptor of the tmpfs with a command's /tmp and /dev/shm, which outlives it.
+
+    The result is None if the command has no such space, or has ended already.
+    """
+    with contextlib.ExitStack() as cleanup:
+        root = None
+        if confinement is not None and confinement.has_own_root:
+            with contextlib.suppress(OSError):
+                root = os.open(f"/proc/{pid}/root", os.O_PATH)
+                cleanup.callback(os.close, root)
+        # A child that could not be confined still has the machine's root.
+        yield None if root is None or os.path.samestat(os.fstat(root), Path("/").stat()) else root
 
 
 def folder_use(folder: Path) -> FolderUse:

@@ -5,10 +5,11 @@ Read `policy.py` first, then `confinement.py`.
 | file                 | purpose                                                                 |
 |----------------------|-------------------------------------------------------------------------|
 | `policy.py`          | decides, in the daemon, what each process may reach at each level       |
-| `support.py`         | finds out which levels this machine's kernel can enforce                |
+| `support.py`         | finds out which mechanisms this machine's kernel offers                 |
+| `shares.py`          | checks the folders and devices that the setting `share` gives programs  |
+| `advice.py`          | tells a program that has failed which option would have helped          |
 | `confinement.py`     | describes what one process may reach, and applies that description      |
-| `mounts.py`          | hides folders and makes others read-only, in a private mount namespace  |
-| `namespace_cache.py` | keeps a worker's mount namespace from one command to the next           |
+| `mounts.py`          | builds a root with only the listed paths, in a private mount namespace  |
 | `image_root.py`      | makes a container image the root of a command                           |
 | `landlock.py`        | denies access to all files that are not granted                         |
 | `seccomp.py`         | denies the system calls that reach the network or watch files           |

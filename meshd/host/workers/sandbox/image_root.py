@@ -16,33 +16,31 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
 from meshd.host.images.paths import resolve_inside
-from meshd.host.workers.sandbox.mounts import bind, enter_namespace
+from meshd.host.workers.sandbox.mounts import (
+    DEVICE_LINKS,
+    DEVICES,
+    TERMINAL,
+    Mount,
+    apply_mounts,
+    bind,
+    enter_namespace,
+    mount_terminals,
+)
 from meshd.host.workers.sandbox.syscalls import call
 from protocols.jobspec import SHM_MB
 
 LASTING_FOLDER = "meshd-folder"
 """Name of the folder, in the root of an image, at which a resident program's folder is mounted."""
 
-_DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
-"""The devices that the OCI runtime specification gives every container."""
-
-_DEVICE_LINKS = {
-    "fd": "/proc/self/fd",
-    "stdin": "/proc/self/fd/0",
-    "stdout": "/proc/self/fd/1",
-    "stderr": "/proc/self/fd/2",
-    "ptmx": "pts/ptmx",
-}
-"""The symbolic links in /dev that the OCI runtime specification requires, and their targets."""
-
 _NETWORK_FILES = ("hosts", "resolv.conf")
-"""The files in /etc that a command with a network gets from the node, to resolve host names."""
+"""The files in /etc that a command gets from the node, to resolve names such as localhost."""
 
 _DETACH = 2
 """The `umount2` flag MNT_DETACH."""
@@ -97,7 +95,7 @@ class ImageMounts:
         self._scratch = changes_folder(folder)
         self._upper = self._scratch / "upper" if self._working_dir.parts else folder
 
-    def prepare(self, *, has_network: bool) -> None:
+    def prepare(self) -> None:
         """Create the mount points and the other folders that `enter` needs, or raise OSError."""
         for name in ("root", "upper", "work-root", "work-job"):
             (self._scratch / name).mkdir(mode=0o755, parents=True)
@@ -106,13 +104,12 @@ class ImageMounts:
         self._make_folder(Path(resolve_inside(self._tree, "tmp"))).chmod(0o1777)
         if self._lasting:
             self._make_folder(Path(LASTING_FOLDER))
-        if has_network:
-            settings = self._make_folder(Path(resolve_inside(self._tree, "etc")))
-            for name in _NETWORK_FILES:
-                with suppress(FileNotFoundError):
-                    shutil.copyfile(Path("/etc", name), settings / name)
+        settings = self._make_folder(Path(resolve_inside(self._tree, "etc")))
+        for name in _NETWORK_FILES:
+            with suppress(FileNotFoundError):
+                shutil.copyfile(Path("/etc", name), settings / name)
 
-    def enter(self, *, is_strict: bool) -> None:
+    def enter(self, shares: Sequence[Mount], *, is_strict: bool) -> None:
         """Move this single-threaded process into the image, and to its working directory."""
         enter_namespace("user", self._user)
         root = self._scratch / "root"
@@ -124,8 +121,9 @@ class ImageMounts:
             bind(Path(self._lasting), root / LASTING_FOLDER, is_writable=True)
         bind(Path("/proc"), root / "proc", is_writable=not is_strict)
         bind(Path("/sys"), root / "sys", is_writable=False)
-        _mount_devices(root / "dev", self._shm_mb, has_terminals=not is_strict)
+        _mount_devices(root / "dev", self._shm_mb)
         os.chdir(root)
+        apply_mounts(shares)
         call("pivot_root", b".", b".")  # This stacks the old root on the new (pivot_root(2)).
         call("umount2", b".", _DETACH)
         os.chdir("/" / self._working_dir)
@@ -187,18 +185,14 @@ def _bind_entries(source: Path, target: Path) -> None:
             bind(entry, place, is_writable=False)
 
 
-def _mount_devices(folder: Path, shm_mb: int, *, has_terminals: bool) -> None:
+def _mount_devices(folder: Path, shm_mb: int) -> None:
     """Mount a private /dev, whose space is that of /dev/shm."""
     call("mount", b"meshd", bytes(folder), b"tmpfs", 0, b"mode=755,size=%dm,nr_inodes=16k" % shm_mb)
-    for name in _DEVICES:
-        if Path("/dev", name).exists() and (has_terminals or name != "tty"):
-            (folder / name).touch()
-            bind(Path("/dev", name), folder / name, is_writable=False)  # Writing data still works.
-    for name, target in _DEVICE_LINKS.items():
-        (folder / name).symlink_to(target)
-    (folder / "pts").mkdir()
+    for device in filter(Path.exists, map(Path, (*DEVICES, TERMINAL))):
+        (folder / device.name).touch()
+        bind(device, folder / device.name, is_writable=False)  # Writing data still works.
+    for link, target in DEVICE_LINKS.items():
+        (folder / Path(link).name).symlink_to(target)
     (folder / "shm").mkdir()
     (folder / "shm").chmod(0o1777)
-    if has_terminals:
-        with suppress(OSError):  # The kernel may lack pseudoterminals.
-            call("mount", b"meshd", bytes(folder / "pts"), b"devpts", 0, b"ptmxmode=666")
+    mount_terminals(str(folder / "pts"))

@@ -26,14 +26,11 @@ _ADD_RULE = 445
 _RESTRICT_SELF = 446
 """The number of the system call `landlock_restrict_self`."""
 
-_LIST = 1 << 3
+LIST = 1 << 3
 """The right to list a folder. This and the other rights are from linux/landlock.h."""
 
 _MAKE_DEVICE = 1 << 6 | 1 << 11
 """The rights to create character and block devices."""
-
-_REFER = 1 << 13
-"""The right to move or link a file to another folder, which every ruleset denies by default."""
 
 _FILE_RIGHTS = 0b111 | 1 << 14 | 1 << 15
 """The rights that apply to a file: execute, write, read, truncate and control a device."""
@@ -43,6 +40,9 @@ READ = 0b1101
 
 WRITE = (1 << 16) - 1 & ~_MAKE_DEVICE
 """All rights except the creation of devices."""
+
+UNLISTED = 0b110 | 1 << 5 | 1 << 8 | 1 << 14
+"""The rights to create, use and remove regular files whose names a process knows."""
 
 _RIGHTS_BY_VERSION = {1: 13, 2: 14, 3: 15, 4: 15}
 """The number of file system rights in early versions of Landlock. Later ones have at least 16."""
@@ -71,18 +71,7 @@ class Ruleset:
     def denying_all(cls) -> Ruleset:
         """Create a ruleset that denies all files, and signals to processes outside the sandbox."""
         rights = (1 << _RIGHTS_BY_VERSION.get(version(), 16)) - 1
-        return cls._create(rights, _SCOPES if version() >= 6 else 0)
-
-    @classmethod
-    def denying_devices(cls) -> Ruleset:
-        """Create a ruleset that only denies new devices and the tracing of other processes."""
-        ruleset = cls._create(_MAKE_DEVICE | _REFER, 0)
-        ruleset.grant(["/"], _REFER)
-        return ruleset
-
-    @classmethod
-    def _create(cls, rights: int, scopes: int) -> Ruleset:
-        attributes = struct.pack("3Q", rights, 0, scopes)
+        attributes = struct.pack("3Q", rights, 0, _SCOPES if version() >= 6 else 0)
         return cls(call("syscall", _CREATE_RULESET, attributes, len(attributes), 0), rights)
 
     def grant(self, paths: Iterable[str], rights: int, hidden: Sequence[str] = ()) -> None:
@@ -95,7 +84,7 @@ class Ruleset:
             if path in hidden:
                 continue
             if any(is_within(each, path) for each in hidden):
-                self._grant_path(path, _LIST)
+                self._grant_path(path, LIST)
                 with suppress(OSError), os.scandir(path) as entries:
                     inner = [entry.path for entry in entries if not entry.is_symlink()]
                     self.grant(inner, rights, hidden)

@@ -1,7 +1,7 @@
-"""Hides folders and makes others read-only in a private mount namespace, as bubblewrap does.
+"""Gives a process a root that has only the listed paths, in a mount namespace, as bubblewrap does.
 
-A hidden folder is covered with an empty, read-only tmpfs. A folder inside it can be shown again
-with a bind mount. See mount_namespaces(7) and user_namespaces(7).
+The root is a tmpfs, on which the machine's folders appear as bind mounts. A hidden folder inside
+one of those is covered with an empty tmpfs. See mount_namespaces(7) and user_namespaces(7).
 """
 
 from __future__ import annotations
@@ -10,8 +10,10 @@ import errno
 import fcntl
 import os
 import socket
+import stat
 import struct
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -20,8 +22,29 @@ from meshd.host.workers.sandbox.syscalls import call
 Namespace: TypeAlias = Literal["mount", "user"]
 """How a process gets a mount namespace: directly, as root can, or within a new user namespace."""
 
-Access: TypeAlias = Literal["hidden", "read-only", "writable"]
-"""The access that a process has to a path and to everything below it."""
+Access: TypeAlias = Literal["hidden", "private", "read-only", "writable"]
+"""The access that a process has to a path and to everything below it.
+
+A private folder is empty and writable, and uses the space of the process's root.
+"""
+
+DEVICES = tuple(f"/dev/{name}" for name in ("null", "zero", "full", "random", "urandom"))
+"""The devices that every process may use."""
+
+TERMINAL = "/dev/tty"
+"""The device for a process's controlling terminal. A command has none unless it creates one."""
+
+DEVICE_LINKS = {
+    "/dev/fd": "/proc/self/fd",
+    "/dev/stdin": "/proc/self/fd/0",
+    "/dev/stdout": "/proc/self/fd/1",
+    "/dev/stderr": "/proc/self/fd/2",
+    "/dev/ptmx": "pts/ptmx",
+}
+"""The symbolic links in /dev that the OCI runtime specification requires, and their targets."""
+
+FILE_BYTES = 1_024
+"""The kernel's memory for one file of a tmpfs, apart from its content."""
 
 _CLONE_NEWNS = 0x20000
 """The `unshare` flag for a new mount namespace (linux/sched.h)."""
@@ -31,6 +54,9 @@ _CLONE_NEWUSER = 0x10000000
 
 _CLONE_NEWNET = 0x40000000
 """The `unshare` flag for a new network namespace (linux/sched.h)."""
+
+_CLONE_NEWIPC = 0x8000000
+"""The `unshare` flag for a new namespace of System V IPC and message queues (linux/sched.h)."""
 
 _SIOCSIFFLAGS = 0x8914
 """The `ioctl` request that sets the flags of a network interface (netdevice(7))."""
@@ -69,27 +95,46 @@ class Mount(NamedTuple):
     path: str
     access: Access
     is_folder: bool
-    missing: tuple[str, ...]
-    """The folders that must first be created in an enclosing tmpfs, outermost first."""
+    missing: tuple[str, ...] = ()
+    """The paths that must first be created, outermost first and ending with `path`."""
+    link: str = ""
+    """The target if the step only creates a symbolic link at `path`, or else ""."""
 
 
-def plan_mounts(rules: Iterable[tuple[str, Access]]) -> list[Mount]:
-    """Return the mounts that give each path its access, outermost first.
+def plan_mounts(
+    rules: Iterable[tuple[str, Access]], links: Iterable[tuple[str, str]] = ()
+) -> list[Mount]:
+    """Return the steps that give each path its access in an empty root, outermost first.
 
     The rule for the longest path wins, and among rules for one path the last. Paths must be free of
     symbolic links. Those that do not exist, or that already have their access, need no mount.
+
+    Args:
+        links: The symbolic links that the root must have, each with its target.
     """
     mounts: list[Mount] = []
-    for path, access in sorted(dict(rules).items()):
-        outer = next((each for each in reversed(mounts) if is_within(path, each.path)), None)
-        if (outer and outer.access == access) or not os.access(path, os.F_OK):
+    created: set[str] = set()
+    targets = dict(links)
+    accesses: dict[str, Access] = dict.fromkeys(targets, "read-only")
+    for path, access in sorted((accesses | dict(rules)).items()):
+        outer = next((each for each in reversed(mounts) if is_within(path, each.path)), _ROOT)
+        is_absent = outer.access in ("hidden", "private")
+        is_needless = access == "hidden" if is_absent else access == outer.access or path in targets
+        if is_needless or not (path in targets or access == "private" or os.access(path, os.F_OK)):
             continue
-        missing: list[str] = []
-        if outer and outer.access == "hidden":
-            ends = [at for at, letter in enumerate(f"{path}/") if letter == "/"]
-            missing = [path[:end] for end in ends if end > len(outer.path)]
-        mounts.append(Mount(path, access, os.access(f"{path}/", os.F_OK), tuple(missing)))
-    return [each for each in mounts if each.is_folder or not each.missing]
+        ends = [at for at, letter in enumerate(f"{path}/") if letter == "/"]
+        steps = [path[:end] for end in ends if end > len(outer.path)]
+        if outer.access == "writable":  # A mount point cannot be renamed, which would uncover it.
+            mounts += [Mount(step, "writable", True) for step in steps[:-1]]
+        missing = tuple(step for step in steps if is_absent and step not in created)
+        created.update(missing)
+        is_folder = access == "private" or os.access(f"{path}/", os.F_OK)
+        mounts.append(Mount(path, access, is_folder, missing, targets.get(path, "")))
+    return mounts
+
+
+_ROOT = Mount("/", "hidden", True)
+"""The empty root on which every plan builds."""
 
 
 def is_within(path: str, folder: str) -> bool:
@@ -98,19 +143,19 @@ def is_within(path: str, folder: str) -> bool:
 
 
 def enter_namespace(namespace: Namespace, ids: tuple[int, int] | None = None) -> None:
-    """Move this single-threaded process to a private mount namespace.
+    """Move this single-threaded process to private namespaces for mounts and for IPC.
 
     Args:
         namespace: How the process gets the namespace.
         ids: The uid and gid that it has in a new user namespace. By default it keeps its own.
     """
     if namespace == "mount":
-        call("unshare", _CLONE_NEWNS)
+        call("unshare", _CLONE_NEWNS | _CLONE_NEWIPC)
     else:
         user = os.geteuid()
         group = os.getegid()
         inner_user, inner_group = ids or (user, group)
-        call("unshare", _CLONE_NEWUSER | _CLONE_NEWNS)
+        call("unshare", _CLONE_NEWUSER | _CLONE_NEWNS | _CLONE_NEWIPC)
         _write("/proc/self/setgroups", b"deny")
         _write("/proc/self/uid_map", b"%d %d 1" % (inner_user, user))
         _write("/proc/self/gid_map", b"%d %d 1" % (inner_group, group))
@@ -124,29 +169,66 @@ def leave_network() -> None:
         fcntl.ioctl(control, _SIOCSIFFLAGS, _LOOPBACK_UP)
 
 
-def apply_mounts(mounts: Sequence[Mount]) -> None:
-    """Perform planned mounts in this process's private namespace.
+def enter_root(mounts: Sequence[Mount], size: int) -> None:
+    """Build a root of `size` bytes from planned mounts, and make it that of this process.
 
-    The caller must then change its working directory, which still refers to the uncovered folders.
+    The new root is mounted on top of the old one, so no process can reach that through "..". Until
+    the `chroot`, absolute paths still name the machine's files, and relative ones the new root's.
     """
-    sources = {each.path: os.open(each.path, os.O_PATH) for each in mounts}
-    for path, access, is_folder, missing in mounts:
-        target = os.fsencode(path)
-        for folder in missing:
-            if not os.access(folder, os.F_OK):
-                os.mkdir(folder, 0o700)  # noqa: PTH102 - pathlib is slow in a forked child
-        if access == "hidden" and is_folder:
+    options = b"mode=755,size=%d,nr_inodes=%d" % (size, size // FILE_BYTES)
+    call("mount", b"meshd", b"/", b"tmpfs", 0, options)
+    os.chdir("/..")
+    if os.listdir():  # noqa: PTH208 - pathlib is slow in a forked child
+        raise OSError(errno.ENOTSUP, "the kernel does not enter a mount on top of the root")
+    apply_mounts(mounts)
+    mount_terminals("dev/pts")
+    _set_read_only(".", recursive=False)
+    os.chroot(".")
+
+
+def apply_mounts(mounts: Sequence[Mount]) -> None:
+    """Perform planned mounts below the working directory, in this process's private namespace."""
+    for path, access, is_folder, missing, link in mounts:
+        for step in missing[: -1 if link else None]:
+            _create(f".{step}", stat.S_IFDIR if is_folder or step != path else stat.S_IFREG)
+        source = os.fsencode(path)
+        target = b"." + source
+        if link:
+            with suppress(FileExistsError):  # An image has a file of its own there.
+                os.symlink(link, target)  # noqa: PTH211
+        elif access == "private":
+            os.chmod(target, 0o1777)  # noqa: PTH101
+            call("mount", target, target, None, _BIND, None)
+        elif access == "hidden" and is_folder:
             call("mount", b"meshd", target, b"tmpfs", 0, b"mode=700")
-        elif access == "hidden":
-            call("mount", b"/dev/null", target, None, _BIND, None)
-        elif path != "/":
-            call("mount", b"/proc/self/fd/%d" % sources[path], target, None, _BIND, None)
+        else:
+            source = b"/dev/null" if access == "hidden" else source
+            call("mount", source, target, None, _BIND, None)
+            if access != "writable":
+                _set_read_only(f".{path}", recursive=True)
     for each in mounts:
-        if each.access == "writable":
-            _set_writable(each.path)
-        elif each.access == "read-only" or each.is_folder:
-            _set_read_only(each.path, recursive=each.access == "read-only")
-        os.close(sources[each.path])
+        if each.access == "hidden" and each.is_folder:
+            _set_read_only(f".{each.path}", recursive=False)
+
+
+def mount_terminals(folder: str) -> None:
+    """Mount a private set of pseudoterminals, unless the kernel has none."""
+    with suppress(OSError):
+        os.mkdir(folder)  # noqa: PTH102
+        call("mount", b"meshd", os.fsencode(folder), b"devpts", 0, b"ptmxmode=666")
+
+
+def _create(path: str, kind: int) -> None:
+    """Create a folder or a file as a mount point, and follow no link that an image has there."""
+    try:
+        if kind == stat.S_IFDIR:
+            os.mkdir(path, 0o755)  # noqa: PTH102
+        else:
+            os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o644))
+    except FileExistsError:
+        if stat.S_ISLNK(os.lstat(path).st_mode):
+            message = f"the image has a link at {path[1:]}, which --share needs; share another path"
+            raise OSError(errno.ELOOP, message) from None
 
 
 def bind(source: Path, target: Path, *, is_writable: bool) -> None:
@@ -157,24 +239,15 @@ def bind(source: Path, target: Path, *, is_writable: bool) -> None:
 
 
 def _set_read_only(path: str, *, recursive: bool) -> None:
+    name = os.fsencode(path)
+    flags = _AT_RECURSIVE if recursive else 0
     try:
-        _set_attributes(path, _AT_RECURSIVE if recursive else 0, _READ_ONLY)
+        call("syscall", _MOUNT_SETATTR, _AT_FDCWD, name, flags, _READ_ONLY, len(_READ_ONLY))
     except OSError as error:
         if error.errno != errno.ENOSYS:
             raise
         kept = os.statvfs(path).f_flag & _LOCKED_FLAGS
-        call("mount", None, os.fsencode(path), None, _REMOUNT_READ_ONLY | kept, None)
-
-
-def _set_writable(path: str) -> None:
-    """Undo the effect that a read-only tree of mounts has had on a writable folder inside it."""
-    if os.statvfs(path).f_flag & os.ST_RDONLY:
-        _set_attributes(path, 0, struct.pack("4Q", 0, 1, 0, 0))
-
-
-def _set_attributes(path: str, flags: int, attributes: bytes) -> None:
-    name = os.fsencode(path)
-    call("syscall", _MOUNT_SETATTR, _AT_FDCWD, name, flags, attributes, len(attributes))
+        call("mount", None, name, None, _REMOUNT_READ_ONLY | kept, None)
 
 
 def _write(path: str, data: bytes) -> None:

@@ -1,12 +1,12 @@
 """Decides what each command, model and module may reach at each level of the sandbox.
 
-| level    | a command can reach                                                                 |
-|----------|-------------------------------------------------------------------------------------|
-| `basic`  | everything except daemons' private folders; meshd's installation is read-only       |
-| `strict` | its own folder, and the system and meshd's Python read-only; no network             |
-| `off`    | everything that the daemon's user can                                               |
+| level    | files                                                   | network                    |
+|----------|---------------------------------------------------------|----------------------------|
+| `strict` | its own folder and the shares; the system and meshd     | a loopback of its own      |
+| `basic`  | the same                                                | the node's                 |
+| `off`    | everything that the daemon's user can reach             | the node's                 |
 
-The workers that run ONNX and WebAssembly are confined as under `strict`, unless the level is `off`.
+The workers that run ONNX and WebAssembly get no shares and no sockets, unless the level is `off`.
 A command with a container image sees that image in place of the machine's files, at every level.
 """
 
@@ -15,30 +15,36 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Literal
 
-import msgspec
+from msgspec.structs import replace
 
 import meshd
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.config import SandboxLevel
 from meshd.host.workers.accelerators import driver_environment
-from meshd.host.workers.sandbox.confinement import Confinement
+from meshd.host.workers.sandbox import seccomp
+from meshd.host.workers.sandbox.confinement import SHARED_MEMORY, Confinement
 from meshd.host.workers.sandbox.image_root import ImageRoot
-from meshd.host.workers.sandbox.support import KernelSupport, image_obstacle, kernel_support
+from meshd.host.workers.sandbox.shares import Share
+from meshd.host.workers.sandbox.support import image_obstacle, kernel_support
+from meshd.host.workers.scratch import jobs_folders
 from protocols.errors import MeshError
 
 _SYSTEM = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/etc", "/opt", "/nix/store"),
-    *("/proc", "/sys"),
+    *("/proc", "/sys", "/etc/resolv.conf"),  # The last is often a link into /run.
 )
-"""The folders of the operating system, which a strictly confined process may read."""
+"""The paths of the operating system, which a confined process may read."""
+
+UNCONFINED_ADVICE = "to run them with all of your rights, start it with --sandbox off"
+"""The advice for a node that refuses commands because it cannot confine them."""
 
 DEVICE_FOLDER = Path("/dev")
 """The folder that holds the machine's devices."""
@@ -49,37 +55,37 @@ _DEVICE_NAMES = ("nvidia*", "dri", "kfd", "accel", "dxg", "nvhost*", "nvmap", "n
 _LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db")
 """The entries of a home that are hidden even if they are symbolic links to another place."""
 
+_PACKAGES = ("meshd", "protocols", "sim")
+"""The packages of meshd. The checkout that holds them may also hold keys and backups."""
+
 
 @dataclass(frozen=True, slots=True)
 class Enforcement:
-    """The levels that are in force, which can be lower than the level that was asked for."""
+    """The levels that are in force, which differ from the setting if nothing can be confined."""
 
     commands: Literal["basic", "strict", "off", "refused"]
-    """The level at which commands run, or "refused" if `strict` cannot be enforced."""
+    """The level at which commands run. With an obstacle, "off" applies only to the owner's."""
     runtimes: SandboxLevel
     """The level at which ONNX models and WebAssembly modules run."""
     obstacle: str = ""
-    """The reason that a level is lower than was asked for, or "" if none is."""
-
-
-def enforcement_of(level: SandboxLevel, support: KernelSupport) -> Enforcement:
-    """Return what is in force if `level` is asked for on a machine with this support."""
-    if level == "off":
-        return Enforcement("off", "off")
-    fallback: SandboxLevel = "off" if support.basic_obstacle else "basic"
-    runtimes = fallback if support.strict_obstacle else "strict"
-    if level == "strict":
-        refused = bool(support.strict_obstacle)
-        return Enforcement("refused" if refused else "strict", runtimes, support.strict_obstacle)
-    obstacles = dict.fromkeys(filter(None, (support.basic_obstacle, support.strict_obstacle)))
-    return Enforcement(fallback, runtimes, ", and ".join(obstacles))
+    """The reason that nothing can be confined, or "" if the setting is in force."""
 
 
 class Sandbox:
-    """The sandbox of one worker pool: its level, and the paths that it hides from jobs."""
+    """The sandbox of one worker pool: its level, its shares, and the paths that it hides from jobs.
 
-    def __init__(self, level: SandboxLevel = "off") -> None:
+    Args:
+        share: The entries of the setting `share`.
+        is_local: Whether the pool belongs to a local mesh, a demo or a simulation. Its owner's
+            commands then run even if this machine cannot confine them.
+    """
+
+    def __init__(
+        self, level: SandboxLevel = "off", share: Iterable[str] = (), *, is_local: bool = False
+    ) -> None:
         self.level = level
+        self.shares = tuple(map(Share.parse, share))
+        self.is_local = is_local
         self.accelerated = False
         """Whether the workers for ONNX may use the machine's accelerators."""
         self._hidden: dict[bytes, None] = {}
@@ -89,13 +95,16 @@ class Sandbox:
     @property
     def enforcement(self) -> Enforcement:
         """The levels that are in force on this machine."""
-        return enforcement_of(self.level, self._support)
+        if self.level == "off":
+            return Enforcement("off", "off")
+        if obstacle := kernel_support().obstacle:
+            return Enforcement("off" if self.is_local else "refused", "off", obstacle)
+        return Enforcement(self.level, "strict")
 
     @property
     def image_obstacle(self) -> str:
         """The reason that commands cannot run in container images here, or "" if they can."""
-        enforcement = self.enforcement
-        return enforcement.obstacle if enforcement.commands == "refused" else image_obstacle()
+        return image_obstacle() or self.enforcement.obstacle
 
     def hide(self, *paths: Path) -> None:
         """Hide files or folders from the processes that start from now on."""
@@ -103,14 +112,20 @@ class Sandbox:
 
     @contextmanager
     def hiding_home(self, home: Path) -> Iterator[None]:
-        """Hide a daemon's home and the user's default home, for as long as the daemon runs."""
-        self.hide(home, *(home / name for name in _LINKED if (home / name).is_symlink()))
-        if laboratory := LaboratoryFolder.of_home(home):
-            self.hide(laboratory.path.parent)  # Any daemon of a local mesh can inject faults.
-        with suppress(RuntimeError):  # the user has no home folder
-            data = {"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}
-            self.hide(home_folder(environ=data))
-            self.hide(home_folder(environ={}))
+        """Hide a daemon's home and the user's default home, for as long as the daemon runs.
+
+        Raises:
+            InputError: "bad-config" if a share would expose one of them.
+        """
+        private = private_folders(home)
+        self.hide(*private)
+        self.is_local |= LaboratoryFolder.of_home(home) is not None
+        for share in self.shares:
+            share.check(Path(os.fsdecode(path)) for path in self._hidden)
+            for folder in (each for each in private if each.is_relative_to(share.real)):
+                with suppress(OSError):  # A mount can cover only a folder that exists.
+                    folder.mkdir(mode=0o700, parents=True)
+        _ = self._shared  # A program must not be able to redirect a share by changing a link.
         real = os.fsencode(home.resolve())
         self._homes[real] = home.stat().st_ino
         try:
@@ -133,16 +148,13 @@ class Sandbox:
         if enforcement.commands == "off":
             return None
         if enforcement.commands == "refused":
-            message = f"this daemon cannot enforce --sandbox strict: {enforcement.obstacle}"
-            raise MeshError("command-not-allowed", message)
-        self._check_homes()
-        is_strict = enforcement.commands == "strict"
-        readable = _installation() + (_system() if is_strict else _caches())
-        own = os.fsencode(os.path.realpath(folder))
-        confinement = Confinement(
-            is_strict, self._support.namespace, own, (*self._hidden,), readable
-        )
-        return confinement.exposing(*exposed)
+            message = f"this node cannot confine commands, as {enforcement.obstacle}"
+            raise MeshError("command-not-allowed", f"{message}; {UNCONFINED_ADVICE}")
+        confinement = self._with_shares(self._confinement(self.level, folder, [*exposed]))
+        if confinement.namespace is None and not self._exposes_secrets_in_memory():
+            # Semaphores have random names, so the folder need not be listed.
+            confinement = replace(confinement, unlisted=_resolved([SHARED_MEMORY]))
+        return confinement
 
     def for_image(self, folder: Path, image: ImageRoot) -> Confinement:
         """Return the confinement of a command that runs in an image, with `folder` as its own.
@@ -152,23 +164,33 @@ class Sandbox:
         """
         if obstacle := self.image_obstacle:
             raise MeshError("command-not-allowed", f"this daemon cannot run images: {obstacle}")
-        own = os.fsencode(os.path.realpath(folder))
-        return Confinement(self.level == "strict", "user", own, image=image)
+        confinement = Confinement(
+            self.level,
+            "user",
+            os.fsencode(os.path.realpath(folder)),
+            hidden=(*self._hidden,),
+            has_landlock=self.level == "strict" and not kernel_support().landlock_obstacle,
+            image=image,
+            own_network=self.level == "strict",
+        )
+        return self._with_shares(confinement)
 
     def without_network(self, confinement: Confinement | None, folder: Path) -> Confinement:
-        """Return a command's confinement, which may be None, with a network of its own added.
+        """Return a command's confinement, which may be None, without the node's network.
 
         Raises:
-            MeshError: "command-not-allowed" if this machine offers no namespaces.
+            MeshError: "command-not-allowed" if the command is unconfined and has no namespaces.
         """
         if confinement is None:
             support = kernel_support()
             if support.namespace is None:
-                message = f"this node cannot run --network none: {support.basic_obstacle}"
+                message = f"this node cannot run --network none: {support.namespace_obstacle}"
                 raise MeshError("command-not-allowed", f"{message}; use other nodes")
             own = os.fsencode(os.path.realpath(folder))
-            confinement = Confinement(False, support.namespace, own)
-        return msgspec.structs.replace(confinement, own_network=not confinement.strict)
+            confinement = Confinement("off", support.namespace, own)
+        if confinement.namespace is None:
+            return replace(confinement, level="strict")
+        return replace(confinement, own_network=True)
 
     def for_runtime(self, folder: Path, *, may_write: bool = True) -> Confinement | None:
         """Return the confinement of a worker for ONNX or WebAssembly, or None if it has none.
@@ -177,24 +199,68 @@ class Sandbox:
             folder: The worker's own folder.
             may_write: Whether the worker may change its own folder.
         """
-        level = self.enforcement.runtimes
-        if level == "off":
+        if self.enforcement.runtimes == "off":
             return None
         libraries = driver_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
-        loaded = _resolved([_import_root(), *filter(os.path.isabs, libraries)])
-        return Confinement(
-            strict=level == "strict",
-            namespace=self._support.namespace,
-            folder=os.fsencode(os.path.realpath(folder)),
-            hidden=(*self._hidden,),
-            read_only=_installation() + (_system() + loaded if level == "strict" else _caches()),
+        return replace(
+            self._confinement("strict", folder, [*filter(os.path.isabs, libraries)]),
             devices=_devices() if self.accelerated else (),
             may_write=may_write,
+            is_command=False,
+            own_network=not seccomp.is_supported(),
         )
 
-    @property
-    def _support(self) -> KernelSupport:
-        return KernelSupport(None) if self.level == "off" else kernel_support()
+    def _confinement(
+        self, level: SandboxLevel, folder: Path, exposed: Sequence[Path | str]
+    ) -> Confinement:
+        support = kernel_support()
+        read_only, links = _platform()
+        return Confinement(
+            level,
+            support.namespace,
+            os.fsencode(os.path.realpath(folder)),
+            hidden=(*self._hidden,),
+            read_only=read_only + _resolved(exposed),
+            listed=(os.fsencode(_import_root()),),
+            links=links + _links(exposed),
+            has_landlock=not support.landlock_obstacle,
+            own_network=level == "strict" and support.namespace is not None,
+        )
+
+    @cached_property
+    def _shared(self) -> Confinement:
+        """The paths and links of the shares, as they were when the daemon started."""
+        writable = [share.real for share in self.shares if share.is_writable]
+        caches = [path for path in _caches() if any(map(path.is_relative_to, writable))]
+        read_only = [share.path for share in self.shares if not share.is_writable]
+        return Confinement(
+            self.level,
+            None,
+            b"",
+            read_only=_resolved([*read_only, *caches]),
+            writable=_resolved(writable),
+            links=_links(share.path for share in self.shares),
+        )
+
+    def _with_shares(self, confinement: Confinement) -> Confinement:
+        self._check_homes()
+        read_only = self._shared.read_only
+        if confinement.image is not None or not confinement.has_landlock:
+            # A read-only mount would not keep the command from writing to a device.
+            read_only = tuple(path for path in read_only if not _is_device(path))
+        return replace(
+            confinement,
+            read_only=confinement.read_only + read_only,
+            writable=self._shared.writable,
+            links=confinement.links + self._shared.links,
+        )
+
+    def _exposes_secrets_in_memory(self) -> bool:
+        """Return whether a command could know the name of a hidden file in /dev/shm."""
+        memory = os.fsencode(os.path.realpath(SHARED_MEMORY))
+        jobs = os.fsencode(jobs_folders()[-1])  # The folders in it have random names.
+        named = (*self._hidden, *self._shared.read_only, *self._shared.writable)
+        return any(path.startswith(memory) and not path.startswith(jobs) for path in named)
 
     def _check_homes(self) -> None:
         """Refuse commands if a home has moved, because it would be visible at its new path."""
@@ -204,35 +270,68 @@ class Sandbox:
                 raise MeshError("command-not-allowed", f"{message}; restart the daemon")
 
 
-@cache
-def _system() -> tuple[bytes, ...]:
-    return _resolved(_SYSTEM)
+def private_folders(home: Path) -> list[Path]:
+    """Return the paths with the keys and the data of a daemon and of its user, without links."""
+    paths = [home, *(home / name for name in _LINKED if (home / name).is_symlink())]
+    if laboratory := LaboratoryFolder.of_home(home):
+        paths.append(laboratory.path.parent)  # Any daemon of a local mesh can inject faults.
+    with suppress(RuntimeError):  # The user has no home folder.
+        paths.append(home_folder(environ={"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}))
+        paths.append(home_folder(environ={}))
+    return [Path(os.path.realpath(path)) for path in (*paths, *jobs_folders())]
 
 
 @cache
-def _installation() -> tuple[bytes, ...]:
-    """Return the folders of meshd, its libraries and its Python.
+def platform_paths() -> tuple[Path, ...]:
+    """Return the paths of the system, and of meshd with its libraries and its Python.
 
     A folder that also contains the user's home or the temporary folder, such as "/", is narrowed to
     the parts of it that hold code.
     """
     packages = [path for path in sys.path if path.endswith(("site-packages", "dist-packages"))]
     shared = [_user_home(), Path(tempfile.gettempdir())]
-    folders: list[Path] = []
-    for folder in (_import_root(), *map(Path, (sys.prefix, sys.base_prefix, *packages))):
+    paths = [*map(Path, (*_SYSTEM, sys.executable)), *map(_import_root().joinpath, _PACKAGES)]
+    for folder in map(Path, (sys.prefix, sys.base_prefix, *packages)):
         if any(each.resolve().is_relative_to(folder.resolve()) for each in shared):
-            folders += [folder / name for name in ("meshd", "protocols", "sim", "bin", "lib")]
+            paths += [folder / name for name in ("bin", "lib", "pyvenv.cfg")]
         else:
-            folders.append(folder)
-    return _resolved(folders)
+            paths.append(folder)
+    return tuple(paths)
 
 
 @cache
-def _caches() -> tuple[bytes, ...]:
+def _platform() -> tuple[tuple[bytes, ...], tuple[tuple[bytes, bytes], ...]]:
+    """Return `platform_paths` without links, and the links that lead to them."""
+    return _resolved(filter(os.path.exists, platform_paths())), _links(platform_paths())
+
+
+def _links(paths: Iterable[Path | str]) -> tuple[tuple[bytes, bytes], ...]:
+    """Return the symbolic links that the kernel follows to reach paths, each with its target."""
+    found: dict[Path, Path] = {}
+    pending = list(map(Path, paths))
+    while pending:
+        path = pending.pop()
+        for link in filter(os.path.islink, (path, *path.parents)):
+            place = link.parent.resolve() / link.name
+            if place not in found:
+                found[place] = link.readlink()
+                pending.append(place.parent / found[place])
+    return tuple((bytes(place), bytes(target)) for place, target in found.items())
+
+
+def _caches() -> list[Path]:
     """Return the folders outside a home from which a daemon loads compiled code."""
     bases = [os.environ.get("XDG_CACHE_HOME"), _user_home() / ".cache"]
     users = [Path(base, "meshd") for base in bases if base]
-    return _resolved(filter(None, (*users, os.environ.get("NUMBA_CACHE_DIR"), sys.pycache_prefix)))
+    folders = filter(None, (*users, os.environ.get("NUMBA_CACHE_DIR"), sys.pycache_prefix))
+    return [Path(os.path.realpath(folder)) for folder in folders]
+
+
+def _is_device(path: bytes) -> bool:
+    """Return whether a path is a device, or a folder of devices."""
+    file = Path(os.fsdecode(path))
+    is_in_folder = file.is_relative_to(DEVICE_FOLDER) and not file.is_relative_to(SHARED_MEMORY)
+    return is_in_folder or file.is_char_device() or file.is_block_device()
 
 
 def _devices() -> tuple[bytes, ...]:

@@ -1,11 +1,11 @@
-"""Denies a process the network and file watches, with a seccomp filter (seccomp(2)).
+"""Denies a process sockets, keyrings and file watches, with a seccomp filter (seccomp(2)).
 
-Landlock alone leaves UDP and Unix sockets open on most kernels. The filter therefore refuses to
-create or connect sockets. It allows connected pairs, which event loops use in place of pipes.
+Landlock alone leaves UDP and Unix sockets open on most kernels. Without namespaces, the filter
+therefore refuses to create them. It allows connected pairs, which event loops use as pipes.
 
 Landlock does not check file system notifications either, whose events carry the names of files.
-A filter cannot read a path, so inotify and fanotify are absent for all folders. dnotify needs no
-rule, because it takes an open folder, which Landlock does check.
+A filter cannot read a path, so inotify and fanotify are then absent for all folders. dnotify needs
+no rule, because it takes an open folder, which Landlock does check.
 """
 
 from __future__ import annotations
@@ -15,9 +15,20 @@ import errno
 import os
 import struct
 from functools import cache
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.host.workers.sandbox.syscalls import call
+
+Sockets: TypeAlias = Literal["none", "drivers", "internet", "private", "all"]
+"""The sockets that a process may create. The last two are for commands with namespaces."""
+
+_FAMILIES: dict[Sockets, tuple[int, ...]] = {
+    "none": (),
+    "drivers": (1,),  # CUDA does not start without a Unix socket, but need not connect it.
+    "internet": (2, 10, 16),
+    "private": (1, 2, 10, 16),  # A network namespace does not contain others, such as AF_VSOCK.
+}
+"""The allowed families, out of AF_UNIX (1), AF_INET (2), AF_INET6 (10) and AF_NETLINK (16)."""
 
 
 class _Architecture(NamedTuple):
@@ -27,8 +38,10 @@ class _Architecture(NamedTuple):
     socket: int
     socketpair: int
     connect: int
+    keyrings: tuple[int, ...]
+    """The calls that reach the user's kernel keyrings."""
     shared: tuple[int, ...]
-    """The calls that reach the user's kernel keyrings, System V IPC objects and message queues."""
+    """The calls that reach System V IPC objects and message queues."""
     watches: tuple[int, ...]
     """The calls that create instances and watches of inotify and fanotify."""
 
@@ -39,7 +52,8 @@ _ARCHITECTURES = {
         socket=41,
         socketpair=53,
         connect=42,
-        shared=(248, 249, 250, 29, 30, 31, *range(64, 72), 220, 240, 241),
+        keyrings=(248, 249, 250),
+        shared=(29, 30, 31, *range(64, 72), 220, 240, 241),
         watches=(253, 254, 294, 300, 301),
     ),
     "aarch64": _Architecture(
@@ -47,7 +61,8 @@ _ARCHITECTURES = {
         socket=198,
         socketpair=199,
         connect=203,
-        shared=(217, 218, 219, 180, 181, *range(186, 198)),
+        keyrings=(217, 218, 219),
+        shared=(180, 181, *range(186, 198)),
         watches=(26, 27, 262, 263),
     ),
 }
@@ -91,9 +106,16 @@ _PR_SET_SECCOMP = 22
 """The `prctl` option that installs a seccomp filter (linux/prctl.h)."""
 
 
+@cache
 def is_supported() -> bool:
-    """Return whether there is a filter for this machine's CPU architecture."""
-    return os.uname().machine in _ARCHITECTURES and struct.calcsize("P") == 8
+    """Return whether there is a filter for this machine's CPU, and its kernel takes filters."""
+    if os.uname().machine not in _ARCHITECTURES or struct.calcsize("P") != 8:
+        return False
+    try:
+        call("prctl", _PR_SET_SECCOMP, 2, None, 0, 0)
+    except OSError as error:
+        return error.errno == errno.EFAULT  # The kernel has got as far as reading the filter.
+    return False
 
 
 class NetworkFilter:
@@ -109,29 +131,32 @@ class NetworkFilter:
 
 
 @cache
-def network_filter(*, for_drivers: bool) -> NetworkFilter:
-    """Return the filter for this machine.
-
-    Args:
-        for_drivers: Allow the creation of Unix sockets, without which CUDA does not start. They
-            still cannot be connected to anything.
-    """
+def network_filter(sockets: Sockets) -> NetworkFilter:
+    """Return the filter for this machine."""
     calls = _ARCHITECTURES[os.uname().machine]
-    denied = [calls.connect, *calls.shared, *([] if for_drivers else [calls.socket])]
+    is_isolated = sockets in ("private", "all")
+    denied = [*calls.keyrings, *(() if is_isolated else calls.shared)]
+    denied += [calls.connect] if sockets in ("none", "drivers") else []
     refuse = _step(_RETURN, _FAIL | errno.EACCES)
-    absent = _step(_RETURN, _FAIL | errno.ENOSYS)
+    absent = _step(_RETURN, _FAIL | errno.ENOSYS)  # This makes programs use their fallback.
     allow = _step(_RETURN, _ALLOW)
     steps = [_step(_LOAD, 4), _step(_IF_EQUAL, calls.audit, 1, 0), _step(_RETURN, _KILL)]
     steps += [_step(_LOAD, 0), _step(_IF_AT_LEAST, _X32_CALLS, 0, 1), absent]
-    for number in (_IO_URING_SETUP, *calls.watches):  # ENOSYS makes programs use their fallback.
+    for number in (_IO_URING_SETUP, *(() if is_isolated else calls.watches)):
         steps += [_step(_IF_EQUAL, number, 0, 1), absent]
     for number in denied:
         steps += [_step(_IF_EQUAL, number, 0, 1), refuse]
-    steps += [_step(_IF_EQUAL, calls.socket, 2, 0), _step(_IF_EQUAL, calls.socketpair, 1, 0), allow]
-    # Only AF_UNIX (1) with SOCK_STREAM (1) or SOCK_SEQPACKET (5): a datagram can go to any address.
-    steps += [_step(_LOAD, 16), _step(_IF_EQUAL, 1, 1, 0), refuse]
-    steps += [_step(_LOAD, 24), _step(_AND, 0b1011), _step(_IF_EQUAL, 1, 1, 0), refuse, allow]
-    return NetworkFilter(b"".join(steps))
+    if sockets != "all":
+        families = _FAMILIES[sockets]
+        steps += [_step(_IF_EQUAL, calls.socket, 0, 2 * len(families) + 2), _step(_LOAD, 16)]
+        steps += [step for each in families for step in (_step(_IF_EQUAL, each, 0, 1), allow)]
+        steps.append(refuse)
+    if not is_isolated:
+        # Only AF_UNIX with SOCK_STREAM (1) or SOCK_SEQPACKET (5): a datagram can go to any address.
+        steps += [_step(_IF_EQUAL, calls.socketpair, 1, 0), allow]
+        steps += [_step(_LOAD, 16), _step(_IF_EQUAL, 1, 1, 0), refuse]
+        steps += [_step(_LOAD, 24), _step(_AND, 0b1011), _step(_IF_EQUAL, 1, 1, 0), refuse]
+    return NetworkFilter(b"".join([*steps, allow]))
 
 
 def _step(instruction: int, constant: int, skip_if_true: int = 0, skip_if_false: int = 0) -> bytes:

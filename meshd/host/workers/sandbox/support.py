@@ -1,4 +1,4 @@
-"""Finds out which levels of the sandbox this machine can enforce, by trying them."""
+"""Finds out which mechanisms of the sandbox work on this machine, by trying them."""
 
 from __future__ import annotations
 
@@ -6,21 +6,19 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import cache
 
 from meshd.host.workers.sandbox import landlock, seccomp
-from meshd.host.workers.sandbox.confinement import Confinement, confine_self, confining
+from meshd.host.workers.sandbox.confinement import Confinement, confining
 from meshd.host.workers.sandbox.image_root import ImageRoot
 from meshd.host.workers.sandbox.mounts import Namespace
-from meshd.host.workers.sandbox.syscalls import load_functions
 
 _PROBE_S = 60.0
 """Timeout of one trial of a confinement."""
 
 _ONLY_LINUX = "meshd has a sandbox only on Linux"
-"""The reason that no level can be enforced on macOS."""
+"""The reason that no mechanism works on macOS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,10 +27,16 @@ class KernelSupport:
 
     namespace: Namespace | None
     """How a process gets a private mount namespace, or None if it cannot."""
-    basic_obstacle: str = ""
-    """The reason that `basic` cannot be enforced, or "" if it can."""
-    strict_obstacle: str = ""
-    """The reason that `strict` cannot be enforced, or "" if it can."""
+    namespace_obstacle: str = ""
+    """The reason that there is no such namespace, or "" if there is."""
+    landlock_obstacle: str = ""
+    """The reason that Landlock cannot be used, or "" if it can."""
+
+    @property
+    def obstacle(self) -> str:
+        """The reason that nothing can be confined, or "" if either mechanism works."""
+        reasons = (self.namespace_obstacle, self.landlock_obstacle)
+        return ", and ".join(dict.fromkeys(reasons)) if all(reasons) else ""
 
 
 @cache
@@ -43,16 +47,17 @@ def kernel_support() -> KernelSupport:
     """
     if sys.platform != "linux":
         return KernelSupport(None, _ONLY_LINUX, _ONLY_LINUX)
-    load_functions()
-    # A user namespace would cost root its access to other users' files and to low ports.
-    is_privileged = os.geteuid() == 0 and landlock.version() >= 2
+    no_landlock = _landlock_obstacle()
+    # A user namespace would cost root its access to other users' files and to low ports. Without
+    # one, only Landlock keeps a job from following /proc/PID/root of another job.
+    is_privileged = os.geteuid() == 0 and not no_landlock
     choices: tuple[Namespace, ...] = ("mount", "user") if is_privileged else ("user",)
     for namespace in choices:
-        failure = _try(Confinement(False, namespace, b"/", hidden=(b"/dev",), may_write=False))
-        if not failure:
-            return KernelSupport(namespace, "", _strict_obstacle(namespace))
-    obstacle = f"this user may not create a mount namespace ({failure})"
-    return KernelSupport(None, obstacle, _strict_obstacle(None))
+        if not (failure := _try(namespace, has_landlock=not no_landlock)):
+            return KernelSupport(namespace, "", no_landlock)
+    if not no_landlock and landlock.version() < 3:  # It could not stop the truncation of files.
+        no_landlock = "Landlock is not enough before Linux 6.2"
+    return KernelSupport(None, f"this user may not create namespaces ({failure})", no_landlock)
 
 
 @cache
@@ -61,46 +66,53 @@ def image_obstacle() -> str:
     if sys.platform != "linux":
         return "container images run only on Linux"
 
-    def enter_and_exit() -> None:  # The image has no program to run.
-        confine()
-        os._exit(0)
-
     try:
         with tempfile.TemporaryDirectory(prefix="meshd-probe-") as scratch:
             tree = tempfile.mkdtemp(dir=os.fsencode(scratch))
             folder = tempfile.mkdtemp(dir=os.fsencode(scratch))
-            with confining(Confinement(False, "user", folder, image=ImageRoot(tree))) as confine:
-                failure = _failure_of(enter_and_exit)
+            failure = _failure_of(Confinement("off", "user", folder, image=ImageRoot(tree)))
     except OSError as error:
         return f"the temporary folder cannot be used ({error})"
     return failure and f"this user may not mount file systems in a user namespace ({failure})"
 
 
-def _strict_obstacle(namespace: Namespace | None) -> str:
-    if not landlock.version():
-        return "the kernel has no Landlock, or it is turned off"
+def _landlock_obstacle() -> str:
+    if landlock.version() < 2:  # Version 1 lets no file move to another folder.
+        return "the kernel has no Landlock, it is turned off, or it is older than Linux 5.19"
     if not seccomp.is_supported():
-        return f"meshd has no seccomp filter for this Python on {os.uname().machine}"
-    if namespace is None and landlock.version() < 3:  # it could not stop the truncation of files
-        return "before Linux 6.2, Landlock needs a mount namespace, which this user may not create"
-    failure = _try(Confinement(True, namespace, b"/", may_write=False))
+        return f"meshd has no seccomp filter for this Python and kernel on {os.uname().machine}"
+    failure = _try(None, has_landlock=True)
     return failure and f"the kernel refuses Landlock or seccomp ({failure})"
 
 
-def _try(confinement: Confinement) -> str:
-    """Run an empty shell script under a confinement, and return why that failed, or ""."""
-    return _failure_of(partial(confine_self, confinement))
-
-
-def _failure_of(confine: Callable[[], None]) -> str:
-    try:
-        ended = subprocess.run(
-            ["/bin/sh", "-c", ":"],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=_PROBE_S,
-            preexec_fn=confine,
+def _try(namespace: Namespace | None, *, has_landlock: bool) -> str:
+    """Confine a child process as a command under `strict`, and return why that failed, or ""."""
+    return _failure_of(
+        Confinement(
+            "strict",
+            namespace,
+            b"/proc",
+            may_write=False,
+            has_landlock=has_landlock,
+            own_network=namespace is not None,
         )
+    )
+
+
+def _failure_of(confinement: Confinement) -> str:
+    def confine_and_exit() -> None:  # Its root has no program to run.
+        confine()
+        os._exit(0)
+
+    try:
+        with confining(confinement) as confine:
+            ended = subprocess.run(
+                ["/bin/sh"],
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                timeout=_PROBE_S,
+                preexec_fn=confine_and_exit,
+            )
     except (OSError, subprocess.SubprocessError) as error:
         return str(error)
     reason = os.fsdecode(ended.stderr).strip().removeprefix("the sandbox cannot be set up: ")

@@ -39,7 +39,7 @@ def call(name: str, *arguments: int | bytes | ctypes.Array[ctypes.c_char] | None
 
 def load_functions() -> None:
     """Look up the C functions now, so that a forked child does not need the loader's lock."""
-    for_mounts = ("unshare", "setns", "mount", "umount2", "pivot_root")
+    for_mounts = ("unshare", "mount", "umount2", "pivot_root")
     for name in ("syscall", "prctl", "capget", "capset", *for_mounts):
         _function(name)
 

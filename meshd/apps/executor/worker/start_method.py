@@ -1,0 +1,20 @@
+"""Lets `multiprocessing` work in a sandbox that denies sockets."""
+
+from __future__ import annotations
+
+import sys
+
+
+def fork_if_sockets_are_denied() -> None:
+    """Make `fork` the default start method if `forkserver` is, and could not create its socket."""
+    if sys.version_info < (3, 14):  # Earlier versions fork by default.
+        return
+    import multiprocessing
+    import socket
+
+    try:
+        socket.socket(socket.AF_UNIX).close()
+    except PermissionError:
+        # Unlike `set_start_method`, this leaves the program free to choose another method.
+        context = multiprocessing.context._default_context
+        context._default_context = multiprocessing.get_context("fork")

@@ -1,0 +1,63 @@
+"""Tells a program that has failed in the sandbox which option of its node would have helped.
+
+A program's errors arrive as text, so the advice is a guess. It decides nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+
+from meshd.host.workers.sandbox.confinement import Confinement
+from meshd.host.workers.sandbox.mounts import is_within
+
+_NO_NETWORK = re.compile(
+    r"network is unreachable|name resolution|name or service not known|(could not|unable to) "
+    r"resolve|connection refused|(could ?n.t|could not|failed to) connect|bad address|ENETUNREACH"
+    r"|EAI_AGAIN|ECONNREFUSED|UnknownHost",
+    re.IGNORECASE,
+)
+"""Pattern of the errors that programs print if they have no network."""
+
+_DENIED = re.compile("permission denied|read-only file system|not permitted", re.IGNORECASE)
+"""Pattern of the errors with which the sandbox refuses a file or a socket."""
+
+_MISSING = re.compile(
+    r"no such (file|program)|not found|not exist|nonexistent|ENOENT|(unable to|can.?t|cannot) open",
+    re.IGNORECASE,
+)
+"""Pattern of the errors that programs print for a file that the sandbox does not show."""
+
+_ABSOLUTE_PATH = re.compile(r"""(?<![^\s'"`\u2018=(])/[^\s'"`\u2019:,;)]+""")
+"""Pattern of an absolute path in a message."""
+
+_FILES = "give it a folder or a device of the node with `meshd up --share PATH` or PATH:rw"
+"""The advice for a program that lacks a file."""
+
+_NETWORK = "give it the node's network with `meshd up --sandbox basic`"
+"""The advice for a program that lacks the network."""
+
+
+def sandbox_advice(errors: str, confinement: Confinement | None) -> str:
+    """Return the text to append to a program's `errors`, or "" if the sandbox is not suspected."""
+    if confinement is None or confinement.level == "off":
+        return ""
+    is_denied = bool(_DENIED.search(errors))
+    remedies = []
+    if is_denied or _lacks_path(errors, confinement):
+        remedies.append(_FILES)
+    is_offline = _NO_NETWORK.search(errors) or (is_denied and confinement.sockets == "none")
+    if is_offline and confinement.level == "strict":
+        remedies.append(_NETWORK)
+    level = f"the node runs commands with --sandbox {confinement.level}"
+    return f" ({level}; {', or '.join(remedies)})" if remedies else ""
+
+
+def _lacks_path(errors: str, confinement: Confinement) -> bool:
+    """Return whether a program has missed a path that lies outside all that it can see."""
+    own = (confinement.folder, confinement.lasting_folder)
+    seen = [os.fsdecode(path) for path in (*own, *confinement.read_only, *confinement.writable)]
+    seen += [os.fsdecode(link) for link, _ in confinement.links]
+    lines = filter(_MISSING.search, errors.splitlines())
+    paths = (path for line in lines for path in _ABSOLUTE_PATH.findall(line))
+    return any(not any(is_within(path, each) for each in seen if each) for path in paths)
