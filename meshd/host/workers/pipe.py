@@ -41,6 +41,9 @@ BATCH_RUN_NS = 40 * MILLISECOND
 COMMANDS_OPTION = "--commands"
 """The option of a worker that runs only commands, and so loads no runtime."""
 
+USER_NAMESPACE_OPTION = "--user-namespace"
+"""The option that has a worker enter a user namespace, where its threads may mount."""
+
 BROKER_OPTION = "--broker"
 """The option that gives a confined worker the descriptor of its socket to the file broker."""
 

@@ -7,8 +7,10 @@ import ctypes
 import os
 import resource
 import signal
+import subprocess
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -134,12 +136,37 @@ def for_command(shard: RunShard) -> dict[int, int]:
     }
 
 
+def start_under(
+    rlimits: dict[int, int], start: Callable[[], subprocess.Popen[bytes]]
+) -> subprocess.Popen[bytes]:
+    """Start a process under rlimits, on Linux, without running any code between fork and exec.
+
+    The process inherits them as soft limits, and gets the hard ones as soon as it has started.
+    """
+    before = {name: resource.getrlimit(name) for name in rlimits}
+    used = {resource.RLIMIT_CPU: int(time.process_time())}  # This process must not be stopped.
+    try:
+        for name, (_, hard) in before.items():
+            resource.setrlimit(name, (_capped(name, rlimits[name] + used.get(name, 0)), hard))
+        process = start()
+    finally:
+        for name, limit in before.items():
+            resource.setrlimit(name, limit)
+    for name, value in rlimits.items():
+        with contextlib.suppress(OSError):  # It has ended, or has lowered its own limits.
+            resource.prlimit(process.pid, name, (_capped(name, value),) * 2)
+    return process
+
+
+def _capped(name: int, value: int) -> int:
+    hard = resource.getrlimit(name)[1]
+    return value if hard < 0 else min(value, hard)
+
+
 def apply(rlimits: dict[int, int]) -> None:
     """Set this process's soft and hard rlimits, capping each at the current hard limit."""
     for name, value in rlimits.items():
-        hard = resource.getrlimit(name)[1]
-        value = value if hard < 0 else min(value, hard)
-        resource.setrlimit(name, (value, value))
+        resource.setrlimit(name, (_capped(name, value),) * 2)
 
 
 def out_of_memory(size: int) -> tuple[str, str]:

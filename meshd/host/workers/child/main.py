@@ -46,10 +46,12 @@ from meshd.host.workers.pipe import (
     LISTENING,
     READY,
     STARTED,
+    USER_NAMESPACE_OPTION,
     Assignment,
     encode_message,
     read_assignments,
 )
+from meshd.host.workers.sandbox.mounts import enter_user_namespace
 from meshd.host.workers.sandbox.opened import DaemonFiles
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
@@ -81,6 +83,8 @@ def _shortened(message: str) -> str:
 def main() -> None:
     """Report readiness, then run assignments until stdin is closed."""
     limits.prepare_process()
+    if USER_NAMESPACE_OPTION in sys.argv:
+        enter_user_namespace()
     # Reply on a copy of stdout and send descriptor 1 to stderr, so prints cannot corrupt replies.
     stdout = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)

@@ -143,27 +143,31 @@ def is_within(path: str, folder: str) -> bool:
 
 
 def enter_namespace(namespace: Namespace, ids: tuple[int, int] | None = None) -> None:
-    """Move this single-threaded process to private namespaces for mounts and for IPC.
+    """Move this thread to private namespaces for mounts and for IPC.
 
     Args:
-        namespace: How the process gets the namespace.
+        namespace: How it gets them. For "user", it must be the only thread of its process.
         ids: The uid and gid that it has in a new user namespace. By default it keeps its own.
     """
-    if namespace == "mount":
-        call("unshare", _CLONE_NEWNS | _CLONE_NEWIPC)
-    else:
-        user = os.geteuid()
-        group = os.getegid()
-        inner_user, inner_group = ids or (user, group)
-        call("unshare", _CLONE_NEWUSER | _CLONE_NEWNS | _CLONE_NEWIPC)
-        _write("/proc/self/setgroups", b"deny")
-        _write("/proc/self/uid_map", b"%d %d 1" % (inner_user, user))
-        _write("/proc/self/gid_map", b"%d %d 1" % (inner_group, group))
+    if namespace == "user":
+        enter_user_namespace(ids)
+    call("unshare", _CLONE_NEWNS | _CLONE_NEWIPC)
     call("mount", None, b"/", None, _FOLLOW_HOST, None)
 
 
+def enter_user_namespace(ids: tuple[int, int] | None = None) -> None:
+    """Move this single-threaded process to a new user namespace, in which it may mount."""
+    user = os.geteuid()
+    group = os.getegid()
+    inner_user, inner_group = ids or (user, group)
+    call("unshare", _CLONE_NEWUSER)
+    _write("/proc/self/setgroups", b"deny")
+    _write("/proc/self/uid_map", b"%d %d 1" % (inner_user, user))
+    _write("/proc/self/gid_map", b"%d %d 1" % (inner_group, group))
+
+
 def leave_network() -> None:
-    """Move this process to a new network namespace, which has only a loopback interface."""
+    """Move this thread to a new network namespace, which has only a loopback interface."""
     call("unshare", _CLONE_NEWNET)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
         fcntl.ioctl(control, _SIOCSIFFLAGS, _LOOPBACK_UP)

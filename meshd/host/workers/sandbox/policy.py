@@ -32,6 +32,7 @@ from meshd.host.workers.accelerators import driver_environment
 from meshd.host.workers.sandbox import seccomp
 from meshd.host.workers.sandbox.confinement import SHARED_MEMORY, Confinement
 from meshd.host.workers.sandbox.image_root import ImageRoot
+from meshd.host.workers.sandbox.mounts import Namespace
 from meshd.host.workers.sandbox.shares import Share
 from meshd.host.workers.sandbox.support import image_obstacle, kernel_support
 from meshd.host.workers.scratch import jobs_folders
@@ -100,6 +101,11 @@ class Sandbox:
         if obstacle := kernel_support().obstacle:
             return Enforcement("off" if self.is_local else "refused", "off", obstacle)
         return Enforcement(self.level, "strict")
+
+    @property
+    def namespace(self) -> Namespace | None:
+        """The way in which confined commands get their namespaces, or None if they get none."""
+        return None if self.level == "off" else kernel_support().namespace
 
     @property
     def image_obstacle(self) -> str:

@@ -11,6 +11,9 @@ from typing import Any
 _PR_SET_NO_NEW_PRIVS = 38
 """The `prctl` option that stops `execve` from granting privileges (linux/prctl.h)."""
 
+_PR_CAPBSET_DROP = 24
+"""The `prctl` option that removes a capability from the bounding set (linux/prctl.h)."""
+
 _CAPABILITY_HEADER = struct.pack("Ii", 0x20080522, 0)
 """The header that selects 64-bit capability sets of the calling thread (linux/capability.h)."""
 
@@ -44,11 +47,23 @@ def load_functions() -> None:
         _function(name)
 
 
+def holds(capabilities: int) -> bool:
+    """Return whether this thread has all capabilities of a bit mask that is below 2**32."""
+    held = ctypes.create_string_buffer(_CAPABILITY_SETS.size)
+    call("capget", _CAPABILITY_HEADER, held)
+    return bool(_CAPABILITY_SETS.unpack(held)[0] & capabilities == capabilities)
+
+
+def withhold_from_programs(capability: int) -> None:
+    """Keep the programs that this thread starts from getting the capability with this bit."""
+    call("prctl", _PR_CAPBSET_DROP, capability.bit_length() - 1, 0, 0, 0)
+
+
 def drop_privileges(kept: int) -> None:
     """Drop all capabilities outside the bit mask `kept`, so that no program can regain them."""
     call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
     held = ctypes.create_string_buffer(_CAPABILITY_SETS.size)
     call("capget", _CAPABILITY_HEADER, held)
-    masks = (kept,) * 3 + (kept >> 32,) * 3
+    masks = (kept, kept, 0, kept >> 32, kept >> 32, 0)
     sets = [half & mask for half, mask in zip(_CAPABILITY_SETS.unpack(held), masks, strict=True)]
     call("capset", _CAPABILITY_HEADER, _CAPABILITY_SETS.pack(*sets))
