@@ -48,20 +48,15 @@ def backup(
             "--force", help="Replace an earlier backup of this node, once the new one is complete."
         ),
     ] = False,
-    resident_folders: Annotated[
-        bool,
-        typer.Option(
-            "--resident-folders", help="Include the folders of this node's resident programs."
-        ),
-    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
     """Back up a daemon's home, also while the daemon runs.
 
     The backup has the node's secret key, settings, letters, jobs, files and results, all as of one
-    instant. Only you can read it. If a blob or a row of the database is damaged in the home, the
-    exit code is 1, and the backup is written only if it replaces no earlier one.
+    instant, and the folders of its resident programs. Only you can read it. If a blob or a row of
+    the database is damaged in the home, the exit code is 1, and the backup is written only if it
+    replaces no earlier one.
 
     Example: meshd backup /mnt/backups/alice-monday
     """
@@ -72,9 +67,7 @@ def backup(
     source = Client(home).home
     folder = folder.expanduser().absolute()
     with _copying() as on_progress:
-        checked = back_up(
-            source, folder, on_progress, force=force, resident_folders=resident_folders
-        )
+        checked = back_up(source, folder, on_progress, force=force)
     if json:
         print_json({**_summary(folder, checked), "home": str(source)})
     else:
@@ -235,7 +228,7 @@ def _warn_of_gaps(checked: CheckedBackup) -> None:
         print_warning(f"{lack}; copy other homes, linked folders and special files separately")
     if left_out := checked.folders.left_out:
         lack = f"the backup lacks the folders of these resident programs: {some_names(left_out)}"
-        print_warning(f"{lack}; `meshd backup --resident-folders` includes them")
+        print_warning(f"{lack}; a new backup includes them")
     if changed := checked.folders.changed:
         doubt = f"these files changed while they were copied: {some_names(changed)}"
         print_warning(f"{doubt}; for a consistent copy, back up while their program is stopped")

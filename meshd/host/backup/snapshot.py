@@ -28,7 +28,6 @@ from meshd.host.adapters.atomic_file import draft_of, fsync_path
 from meshd.host.adapters.blob_scan import RELEASED_SUFFIX
 from meshd.host.adapters.blob_store import SMALL_DATABASE
 from meshd.host.adapters.clock import system_time_text
-from meshd.host.adapters.home_folder import RESIDENT_DATA
 from meshd.host.adapters.identity import load
 from meshd.host.adapters.lost_store import (
     BACKUP_APPLICATION,
@@ -76,20 +75,12 @@ _CID = re.compile(r"bafkrei[a-z2-7]{52}")
 """Pattern of a content id, as the name of a file or anywhere in stored data."""
 
 
-def back_up(
-    home: Path,
-    folder: Path,
-    on_progress: OnProgress,
-    *,
-    force: bool,
-    resident_folders: bool = False,
-) -> CheckedBackup:
+def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -> CheckedBackup:
     """Write a backup of `home` as `folder`, which appears only once it is complete and durable.
 
     Args:
         force: Whether an earlier backup of the same node in `folder` may be replaced. A backup
             with damaged blobs or rows never replaces one.
-        resident_folders: Whether to include the folders of resident programs.
 
     Raises:
         MeshError: "target-exists", "disk-full", "copy-failed", or an error about the home's store.
@@ -103,16 +94,13 @@ def back_up(
         if folder.is_relative_to(home.resolve()):
             raise InputError("usage", f"{folder} is inside the home; choose a folder outside it")
         replaces = _check_target(folder, node, force=force)
-        if replaces and not resident_folders and (folder / RESIDENT_DATA).exists():
-            message = f"{folder} has the folders of resident programs, which this backup would lack"
-            raise MeshError("target-exists", f"{message}; add --resident-folders, or use a new one")
         draft = draft_of(folder)
         try:
             draft.mkdir(mode=0o700, parents=True)
             if stat.S_IMODE(draft.stat().st_mode) & 0o077:
                 message = f"the disk of {folder} cannot keep the node's key private; choose another"
                 raise MeshError("key-permissions", message)
-            backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node, resident_folders)
+            backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node)
             if replaces and not backup.is_intact:
                 raise _not_replaced(home, folder, backup)
             _publish(draft, folder, replaces=replaces)
@@ -183,7 +171,7 @@ class _Snapshot:
         self._made_at = ""
         self._rows: CheckedRows
 
-    def take(self, node: str, resident_folders: bool) -> CheckedBackup:
+    def take(self, node: str) -> CheckedBackup:
         """Copy everything, write the manifest, and sync the folder."""
         (self._copier.folder / BLOBS).mkdir(mode=0o700)
         try:
@@ -198,8 +186,7 @@ class _Snapshot:
             if not matches(path.name, (*STATE_FILES, *REBUILT, *LEFT_ALONE)):
                 self._copy_other(path)
         folders = FolderCopies(self._copier)
-        if resident_folders:
-            folders.copy_all(self._home)
+        folders.copy_all(self._home)
         manifest = BackupManifest(
             node=node,
             homes=[str(self._home), str(self._home.resolve())],

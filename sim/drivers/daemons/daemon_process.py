@@ -150,7 +150,7 @@ def _worker_pool(setup: ProcessSetup, setting: Topology) -> WorkerPool:
     The workers' files lie beside the homes, where the controller removes them after a crash.
     """
     homes = Path(setup.homes_folder)
-    sandbox = Sandbox("strict", is_local=True)
+    sandbox = Sandbox(*setup.sandbox, is_local=True)
     sandbox.hide(homes)  # It also holds the homes of the other processes.
     slots = sum(each.slots for each in computers_of(setup.scenario, setting).values())
     return WorkerPool(slots, scratch=homes, sandbox=sandbox)

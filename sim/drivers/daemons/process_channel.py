@@ -9,6 +9,7 @@ import trio
 
 from meshd.core import LetterKept, LetterSettled, Note, PayloadArrived, PayloadLost, ReportJob
 from meshd.daemon.driver import Notification
+from meshd.host.workers.sandbox.shares import DEFAULT_SANDBOX, SandboxSettings
 from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.drivers.daemons.commands import AnyCommand
@@ -44,6 +45,8 @@ class ProcessSetup(msgspec.Struct, frozen=True, tag=True):
     """The folder for the log of each daemon, or "" if no logs are written."""
     allow_commands: bool
     """Whether the daemons run the commands and Python functions that clients submit."""
+    sandbox: SandboxSettings = DEFAULT_SANDBOX
+    """The sandbox of the programs that the nodes run."""
 
 
 class CommandRequest(msgspec.Struct, frozen=True, tag=True):

@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from meshd.host.workers.sandbox.shares import DEFAULT_SANDBOX, SandboxSettings
+
 
 @dataclass(frozen=True, slots=True)
 class RealTimeOptions:
@@ -21,3 +23,5 @@ class RealTimeOptions:
     """An existing folder in which each daemon appends to `NAME.log`, or None for no logs."""
     on_homes: Callable[[Path], None] | None = None
     """A callback that receives the folder of the daemons' homes, once they are up."""
+    sandbox: SandboxSettings = DEFAULT_SANDBOX
+    """The sandbox of the programs that the nodes run."""

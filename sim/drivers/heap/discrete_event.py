@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, get_args
 
 import msgspec
 
+from meshd.host.workers.sandbox.shares import DEFAULT_SANDBOX, SandboxSettings
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.node import work_at
 from meshd.orbits.sky import parse_duration
@@ -120,13 +121,14 @@ class NodeMesh:
         mode: Mode = "full",
         *,
         allow_commands: bool = False,
+        sandbox: SandboxSettings = DEFAULT_SANDBOX,
     ) -> None:
         self.seed = seed
         self.start = scenario.start
         self.names = setting.names
         self.mode = mode
         self.world = world = build_world(
-            scenario, setting, seed, mode, allow_commands=allow_commands
+            scenario, setting, seed, mode, allow_commands=allow_commands, sandbox=sandbox
         )
         self.recorder = world.recorder
         self.sky_operator = _sky_operator_of(world, scenario, setting)
@@ -502,11 +504,14 @@ def build_world(
     mode: Mode = "full",
     *,
     allow_commands: bool = False,
+    sandbox: SandboxSettings = DEFAULT_SANDBOX,
 ) -> World:
     """Build the `World` of a scenario, and start all nodes except those listed as `asleep`."""
     node = scenario.node
     setting = with_truth(setting, scenario, seed)
-    options = replace(_options_of(scenario, setting, mode), allow_commands=allow_commands)
+    options = replace(
+        _options_of(scenario, setting, mode), allow_commands=allow_commands, sandbox=sandbox
+    )
     known = setting.selectable
     asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
     if setting.is_lazy:

@@ -103,7 +103,7 @@ class WorldApplications:
         """The names of the hosts that have a client."""
         self._earlier_files: set[Path] = set()
         """The files that the process had open before the first client."""
-        self.real_shards = RealShards(self._check_interrupt)
+        self.real_shards = RealShards(self._check_interrupt, world.options.sandbox)
         self.contexts = HostContexts(world, plan_source, self.real_shards.sandbox)
 
     def attend(self, host: Host) -> None:

@@ -33,6 +33,7 @@ from meshd.host.workers.child.run_folder import RUN_FOLDER
 from meshd.host.workers.pipe import LentFiles
 from meshd.host.workers.pool import ShardWorkers, WorkerPool
 from meshd.host.workers.sandbox.policy import Sandbox
+from meshd.host.workers.sandbox.shares import DEFAULT_SANDBOX, SandboxSettings
 from meshd.host.workers.scratch import shared_scratch_folder
 from protocols.errors import MeshError
 from protocols.job import TurnOutput, stderr_end
@@ -102,7 +103,11 @@ def admit_program(world: World, spec: JobSpec) -> None:
                 "a client's shards save no checkpoints on simulated nodes, so an interrupted one "
                 'starts over: test `checkpoint_s` with driver="real"'
             )
-        if work.kind == "command" and (obstacle := Sandbox("strict").enforcement.obstacle):
+        level = world.options.sandbox.level
+        if work.network == "host" and level == "strict":
+            message = "simulated nodes refuse the host's network under their strict sandbox"
+            raise MeshError("no-candidates", f'{message}: pass sandbox="basic"')
+        if work.kind == "command" and (obstacle := Sandbox(level).enforcement.obstacle):
             world.recorder.warn(f"commands run without a sandbox: {obstacle}")
 
 
@@ -113,9 +118,13 @@ class RealShards:
         check_interrupt: Is called at intervals while a program runs, and raises to end it.
     """
 
-    def __init__(self, check_interrupt: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self,
+        check_interrupt: Callable[[], None] = lambda: None,
+        settings: SandboxSettings = DEFAULT_SANDBOX,
+    ) -> None:
         self._check_interrupt = check_interrupt
-        self.sandbox = Sandbox("strict", is_local=True)
+        self.sandbox = Sandbox(*settings, is_local=True)
         self._pool: _PoolThread | None = None
         self._cleanup = ExitStack()
 

@@ -45,6 +45,7 @@ from sim.drivers.programs.resident_run import (
     ResidentRun,
     resident_run,
 )
+from sim.drivers.programs.resident_sandbox import ResidentSandbox
 from sim.drivers.programs.sent_modules import RequiredLibraries
 from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.programs.wait_hooks import WAIT_HOOKS
@@ -128,6 +129,9 @@ class _Process:
         machine.dedicate(ProgramIdentity.of(order), self._folder, program.seeds)
         function = order.settings.function
         self._run = ResidentRun(program, shared.loop, host, machine, function, self._on_text)
+        if (sandbox := shared.real_shards.sandbox).level != "off":
+            self._run.sandbox = ResidentSandbox(sandbox, self._files.work, self._folder)
+            self._run.sandbox.is_offline |= order.shard.options.network == "none"
 
     def start(self) -> None:
         self._shared.attend(self._host)

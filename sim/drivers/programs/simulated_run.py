@@ -35,6 +35,7 @@ from sim.drivers.programs.local_ports import is_local, peer_of, port_of
 from sim.drivers.programs.process_state import ProcessState
 from sim.drivers.programs.program_run import CURRENT_RUN, NodeProgram, ProgramRun, Wakeup
 from sim.drivers.programs.real_waits import IdleTimer, RealWait
+from sim.drivers.programs.resident_sandbox import ResidentSandbox
 from sim.drivers.programs.user_lines import awaiting_frames, frames_of, user_line
 from sim.drivers.programs.worker_threads import WorkerThread, current_worker, is_in_blocking_io
 from sim.engine.host import Host
@@ -105,6 +106,8 @@ class SimulatedRun(ProgramRun):
         self, program: NodeProgram, loop: GuestLoop, host: Host, machine: ClientMachine
     ) -> None:
         super().__init__(program)
+        self.sandbox: ResidentSandbox | None = None
+        """The limits of what a resident program may reach, or None if there are none."""
         self.loop = loop
         self.limiter = trio.CapacityLimiter(WORKER_THREADS_MAX)
         self.process: ProcessState | None = None

@@ -27,6 +27,7 @@ from sim.drivers.programs import real_waits
 from sim.drivers.programs.local_ports import is_local, port_of
 from sim.drivers.programs.real_waits import RealWait
 from sim.drivers.programs.replacements import Replacements
+from sim.drivers.programs.resident_sandbox import NO_NETWORK
 from sim.drivers.programs.simulated_run import (
     OUTSIDE_SOCKET,
     THREAD_OWNERS,
@@ -98,9 +99,15 @@ def _address_peer(run: SimulatedRun, real: Any, channel: socket.socket, *argumen
     ports = run.loop.real_waits.ports
     address = arguments[-1]
     is_awaited = not channel.getblocking() and run.is_on_loop
+    holders = ports.holders(address, channel.type) if is_local(address) else set()
+    is_own = run.program.node in holders or (is_local(address) and run.has_processes)
+    if run.sandbox and run.sandbox.is_offline and isinstance(address, tuple) and not is_own:
+        code = errno.ECONNREFUSED if is_local(address) else errno.ENETUNREACH
+        if real is socket.SocketType.connect_ex:
+            return code
+        raise OSError(code, f"{os.strerror(code)} ({NO_NETWORK})")
     if is_awaited and ports.leads_outside(address, channel.type):
         raise run.refuse(OUTSIDE_SOCKET)
-    holders = ports.holders(address, channel.type) if is_local(address) else set()
     if holders and run.program.node not in holders:
         run.warn(
             f"this reaches a program on {min(holders)} only because simulated nodes share the "

@@ -12,6 +12,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from meshd.core.roster import forget_statements
+from meshd.host.workers.sandbox.shares import DEFAULT_SANDBOX, SandboxSettings
 from protocols.errors import MeshError
 from protocols.tag import tag_of
 from protocols.types import SECOND, Instant
@@ -358,7 +359,13 @@ def _summary_of(error: BaseException) -> str:
 
 
 def start_heap_run(
-    scenario: Scenario, topology: Topology, seed: int, *, trace: bool, allow_commands: bool
+    scenario: Scenario,
+    topology: Topology,
+    seed: int,
+    *,
+    trace: bool,
+    allow_commands: bool,
+    sandbox: SandboxSettings = DEFAULT_SANDBOX,
 ) -> HeapRun:
     """Create the nodes of a scenario. Closing the run's `stepper` releases them."""
     mode = mode_of(scenario, topology.folder, "heap")
@@ -368,7 +375,15 @@ def start_heap_run(
         stepper.on_close.callback(forget)
     try:
         nodes: NodeMesh = stepper.call(
-            partial(NodeMesh, scenario, topology, seed, mode, allow_commands=allow_commands)
+            partial(
+                NodeMesh,
+                scenario,
+                topology,
+                seed,
+                mode,
+                allow_commands=allow_commands,
+                sandbox=sandbox,
+            )
         )
         stepper.on_close.callback(nodes.close)
         nodes.world.trace.is_hashed = trace

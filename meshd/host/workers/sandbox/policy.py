@@ -276,11 +276,13 @@ class Sandbox:
                 raise MeshError("command-not-allowed", f"{message}; restart the daemon")
 
 
-def private_folders(home: Path) -> list[Path]:
-    """Return the paths with the keys and the data of a daemon and of its user, without links."""
-    paths = [home, *(home / name for name in _LINKED if (home / name).is_symlink())]
-    if laboratory := LaboratoryFolder.of_home(home):
-        paths.append(laboratory.path.parent)  # Any daemon of a local mesh can inject faults.
+def private_folders(*homes: Path) -> list[Path]:
+    """Return the paths with the keys and the data of some daemons and their user, without links."""
+    paths = list(homes)
+    for home in homes:
+        paths += [home / name for name in _LINKED if (home / name).is_symlink()]
+        if laboratory := LaboratoryFolder.of_home(home):
+            paths.append(laboratory.path.parent)  # Any daemon of a local mesh can inject faults.
     with suppress(RuntimeError):  # The user has no home folder.
         paths.append(home_folder(environ={"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}))
         paths.append(home_folder(environ={}))

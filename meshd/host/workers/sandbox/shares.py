@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+from meshd.host.config import SandboxLevel
 from protocols.errors import InputError
 
 _TOO_WIDE = (Path("/"), Path("/dev"))
@@ -14,6 +15,17 @@ _TOO_WIDE = (Path("/"), Path("/dev"))
 
 _KERNEL = (Path("/proc"), Path("/dev/pts"))
 """The folders that lead to other processes' files and terminals, and so cannot be shared."""
+
+
+class SandboxSettings(NamedTuple):
+    """The settings `sandbox` and `share`, for nodes that have no configuration of their own."""
+
+    level: SandboxLevel = "strict"
+    share: tuple[str, ...] = ()
+
+
+DEFAULT_SANDBOX = SandboxSettings()
+"""The settings of a node that has been given neither."""
 
 
 class Share(NamedTuple):
