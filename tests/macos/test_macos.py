@@ -49,7 +49,8 @@ def homes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Path, Path
     try:
         for home in (a, b):
             run(*MESHD, "status", "--home", home, code=3)
-            run(*MESHD, "up", "-d", "--name", home.name[0], "--allow-command", "--home", home)
+            flags = ("--name", home.name[0], "--allow-command", "--sandbox", "off")
+            run(*MESHD, "up", "-d", *flags, "--home", home)
             started.append(home)
         run(*MESHD, "connect", run(*MESHD, "id", "--address", "--home", b), "--home", a)
         yield a, b

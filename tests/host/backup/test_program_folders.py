@@ -53,7 +53,7 @@ def folder(home: UsedHome) -> Path:
 
 
 def back_up(home: UsedHome, on_progress=ignore):
-    return snapshot.back_up(home.path, home.backup, on_progress, force=True, resident_folders=True)
+    return snapshot.back_up(home.path, home.backup, on_progress, force=True)
 
 
 def described(folder: Path) -> dict[Path, object]:
@@ -90,7 +90,8 @@ def test_links_odd_names_modes_and_times_come_back(home: UsedHome, folder: Path)
     assert list((home.new / "resident-data").iterdir()) == [home.new / FOLDER]
 
 
-def test_a_backup_without_folders_says_so_and_its_restore_keeps_them(home: UsedHome, folder: Path):
+def test_a_backup_without_folders_says_so_and_its_restore_keeps_them(home, folder, monkeypatch):
+    monkeypatch.setattr(snapshot.FolderCopies, "copy_all", ignore)  # as in release 0.10.0
     home.back_up()
     assert verify_backup(home.backup, ignore).folders.left_out == (KEY,)
     assert home.restore(home.path).backup.folders.left_out == (KEY,)
@@ -110,10 +111,8 @@ def test_a_restore_deletes_no_file_of_any_program(home: UsedHome, folder: Path) 
     assert later.is_dir() and restored.kept == []
 
 
-def test_folders_are_not_lost_to_a_forgotten_flag_or_a_full_disk(home, folder, monkeypatch):
+def test_folders_are_not_lost_to_a_full_disk(home, folder, monkeypatch):
     back_up(home)
-    with refused("target-exists", "--resident-folders"):
-        home.back_up(force=True)
     os.truncate(folder / "data", 1 << 30)
     monkeypatch.setattr(copying, "free_bytes", lambda _: 1 << 29)
     with refused("disk-full"):

@@ -61,7 +61,7 @@ print(Mesh().submit(job))
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Return a folder with wheels, and the homes of a daemon without slots and of its worker."""
-    if kernel_support().strict_obstacle:
+    if kernel_support().obstacle:
         pytest.skip("this machine cannot enforce --sandbox strict")
     folder = tmp_path_factory.mktemp("needs")
     (folder / "wheels").mkdir()

@@ -23,7 +23,7 @@ def accounts() -> Iterator[Callable[[int], Account]]:
     @cache
     def account_of(uid: int) -> Account:
         support = kernel_support()
-        if obstacle := support.basic_obstacle or support.strict_obstacle:
+        if obstacle := support.namespace_obstacle or support.landlock_obstacle:
             pytest.skip(obstacle)
         if uid == 0 and os.geteuid():
             pytest.skip("the tests do not run as root")

@@ -111,8 +111,8 @@ def test_the_sandbox_works_inside_that_of_a_systemd_user_unit(observe, level: st
     program = """
 from meshd.host.workers.sandbox import mounts, syscalls
 mounts.enter_namespace("user")  # PrivateUsers, ProtectSystem=strict, NoNewPrivileges
-writable = [(str(path), "writable") for path in ("/proc", base, home)]
-mounts.apply_mounts(mounts.plan_mounts([("/", "read-only"), *writable]))
+for path in (base, home): mounts.bind(path, path, is_writable=True)
+mounts._set_read_only("/", recursive=False)
 syscalls.drop_privileges(0)
 seen.append(sandbox.enforcement.obstacle)
 seen.append(command("touch new"))
@@ -120,6 +120,23 @@ seen.append(command(f"grep -q made {key}"))
 seen.append(worker("open('new', 'w')"))
 """
     assert observe(level, program) == ["", True, False, True]
+
+
+def test_a_command_cannot_reach_the_thread_that_has_started_it(observe) -> None:
+    program = """
+import threading
+from meshd.host.workers.sandbox import confinement, mounts
+limits = sandbox.for_command(own)
+mounts.enter_user_namespace()
+def start():
+    task = f"/proc/{os.getpid()}/task/{threading.get_native_id()}"
+    scripts = ("touch new", f"true <{task}/mem", f"true <{task}/environ", f"grep -q made {key}")
+    scripts += ("grep -q 'CapPrm:.0*$' /proc/self/status",)
+    return [not subprocess.run(["sh", "-c", each]).returncode for each in scripts]
+seen += [confinement.suits_a_thread(limits), *confinement.in_confined_thread(limits, (), start)]
+seen.append(key.exists())
+"""
+    assert observe("strict", program) == [True, True, False, False, False, True, True]
 
 
 def test_commands_follow_a_new_folder_and_stop_when_the_home_moves(observe) -> None:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
+import socket
 from pathlib import Path
+from types import SimpleNamespace
+from urllib.error import URLError
 
 import pytest
-from meshd.host.adapters.home_age import mark_if_new
 
+from meshd.apps.executor.worker import start_method
+from meshd.apps.executor.worker.results import failure_of
 from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.daemon.sandbox import runnable_kinds
 from meshd.host.config import Config, load_config
@@ -23,25 +28,17 @@ NOTHING = KernelSupport(None, "it is a Mac", "it is a Mac")
 """A machine that can enforce no level."""
 
 NO_NAMESPACES = KernelSupport(None, "no namespaces", "")
-"""A machine that can enforce only `strict`."""
+"""A machine that has only Landlock."""
 
 NO_LANDLOCK = KernelSupport("user", "", "no Landlock")
-"""A machine that can enforce only `basic`."""
+"""A machine that has only namespaces."""
 
 
-def test_a_new_home_stays_at_basic_once_it_has_been_used(tmp_path: Path) -> None:
-    assert load_config(tmp_path, {}, {}).sandbox == "basic"
-    mark_if_new(tmp_path)
+def test_strict_is_the_default_in_new_and_old_homes(tmp_path: Path) -> None:
+    assert load_config(tmp_path, {}, {}).sandbox == "strict"
     (tmp_path / "store.db").touch()
-    assert load_config(tmp_path, {}, {}).sandbox == "basic"
-
-
-def test_a_home_of_an_earlier_release_stays_off_until_a_level_is_chosen(tmp_path: Path) -> None:
-    (tmp_path / "store.db").touch()
-    mark_if_new(tmp_path)
-    assert load_config(tmp_path, {}, {}).sandbox == "off"
+    assert load_config(tmp_path, {}, {}).sandbox == "strict"
     assert load_config(tmp_path, {"sandbox": "basic"}, {}).sandbox == "basic"
-    assert load_config(tmp_path, {}, {"MESHD_SANDBOX": "strict"}).sandbox == "strict"
 
 
 @pytest.mark.parametrize("level", ["on", "", "Strict", False])
@@ -53,12 +50,13 @@ def test_an_unknown_level_is_refused_with_the_choices(tmp_path: Path, level: obj
 @pytest.mark.parametrize(
     ("support", "level", "commands", "runtimes", "state"),
     [
-        (NOTHING, "basic", "off", "off", "warning"),
+        (NOTHING, "basic", "refused", "off", "failed"),
         (NOTHING, "strict", "refused", "off", "failed"),
-        (NO_NAMESPACES, "basic", "off", "strict", "warning"),
+        (NOTHING, "off", "off", "off", "warning"),
+        (NO_NAMESPACES, "basic", "basic", "strict", "ok"),
         (NO_NAMESPACES, "strict", "strict", "strict", "ok"),
-        (NO_LANDLOCK, "basic", "basic", "basic", "warning"),
-        (NO_LANDLOCK, "strict", "refused", "basic", "failed"),
+        (NO_LANDLOCK, "basic", "basic", "strict", "ok"),
+        (NO_LANDLOCK, "strict", "strict", "strict", "ok"),
     ],
 )
 def test_a_lesser_kernel_is_reported(
@@ -68,16 +66,39 @@ def test_a_lesser_kernel_is_reported(
     report = expected_sandbox(level)
     assert (report["commands"], report["runtimes"]) == (commands, runtimes)
     assert judge_sandbox(report, allows_commands=True)[0] == state
-    obstacle = support.basic_obstacle or support.strict_obstacle
-    assert (obstacle in describe_sandbox(report)) == (state != "ok")
+    assert ("it is a Mac" in describe_sandbox(report)) == (state == "failed")
     kinds = runnable_kinds(Config(allow_command=True), Sandbox(level))
     assert ("command" in kinds) == (commands != "refused")
 
 
-def test_an_unenforceable_strict_runs_no_command(monkeypatch, tmp_path: Path) -> None:
-    monkeypatch.setattr(policy, "kernel_support", lambda: NO_LANDLOCK)
-    with pytest.raises(MeshError, match="no Landlock"):
+def test_without_any_mechanism_only_a_local_mesh_runs_commands(monkeypatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(policy, "kernel_support", lambda: NOTHING)
+    with pytest.raises(MeshError, match=r"it is a Mac.*--sandbox off"):
         Sandbox("strict").for_command(tmp_path)
+    assert Sandbox("strict", is_local=True).for_command(tmp_path) is None
+
+
+@pytest.mark.parametrize("is_denied", [True, False])
+def test_python_workers_fork_where_a_forkserver_would_get_no_socket(monkeypatch, is_denied) -> None:
+    def refuse(*_: object) -> None:
+        raise PermissionError
+
+    context = multiprocessing.context._default_context
+    monkeypatch.setattr(context, "_default_context", multiprocessing.get_context("forkserver"))
+    monkeypatch.setattr(context, "_actual_context", None)
+    monkeypatch.setattr(start_method, "sys", SimpleNamespace(version_info=(3, 14)))
+    if is_denied:
+        monkeypatch.setattr(socket, "socket", refuse)
+    start_method.fork_if_sockets_are_denied()
+    assert multiprocessing.get_start_method() == ("fork" if is_denied else "forkserver")
+
+
+def test_the_exception_of_an_executors_call_names_the_option_that_may_help() -> None:
+    wrapped = URLError("no address")
+    wrapped.__context__ = socket.gaierror(socket.EAI_AGAIN, "no name resolution")
+    assert "--sandbox basic" in failure_of(wrapped)[1]
+    assert "--share" in failure_of(FileNotFoundError(2, "missing", "/data/scene"))[1]
+    assert "sandbox" not in failure_of(FileNotFoundError(2, "missing", "scene"))[1]
 
 
 @pytest.mark.linux("sequenced-packet Unix sockets")

@@ -46,10 +46,10 @@ EVERYONE = ("off", "basic", "strict")
 """The levels at which a job can reach its own folder and the system."""
 
 NOT_STRICT = ("off", "basic")
-"""The levels at which a job can reach the network and its user's files."""
+"""The levels at which a job can reach the node's network."""
 
 ONLY_OFF = ("off",)
-"""The level at which a job can reach the daemon and other jobs."""
+"""The level at which a job can reach its user's files, the daemon and other jobs."""
 
 TABLE = {
     "its own folder": ("write('new'); os.mkdir('d'); os.rename('new', 'd/new')", EVERYONE),
@@ -59,16 +59,19 @@ TABLE = {
     "a pair of sockets": ("socketpair()", EVERYONE),
     "the system": ("read('/etc/passwd'); assert os.system('ls /usr >/dev/null') == 0", EVERYONE),
     "its interpreter": ("import json; read(PACKAGE + '/start.py')", EVERYONE),
-    "reading the user's files": ("read(NOTES)", NOT_STRICT),
-    "writing the user's files": ("write(NOTES)", NOT_STRICT),
-    "the modes of the user's files": ("os.chmod(NOTES, 0o644)", NOT_STRICT),
-    "a new file in /tmp": ("write(IN_TMP); os.unlink(IN_TMP)", NOT_STRICT),
+    "reading the user's files": ("read(NOTES)", ONLY_OFF),
+    "writing the user's files": ("write(NOTES)", ONLY_OFF),
+    "the modes of the user's files": ("os.chmod(NOTES, 0o644)", ONLY_OFF),
+    "a new file in /tmp": ("write(IN_TMP); os.unlink(IN_TMP)", EVERYONE),
     "TCP": ("connect(AF_INET, TCP)", NOT_STRICT),
-    "UDP": ("socket(AF_INET, SOCK_DGRAM).sendto(b'x', UDP)", NOT_STRICT),
-    "listening": ("socket().bind(('127.0.0.1', 0))", NOT_STRICT),
-    "a Unix socket": ("connect(AF_UNIX, UNIX)", NOT_STRICT),
-    "Unix datagrams": ("socketpair(AF_UNIX, SOCK_DGRAM)[0].sendto(b'x', DATAGRAMS)", NOT_STRICT),
-    "signals to the daemon": ("os.kill(DAEMON, 0)", NOT_STRICT),
+    "UDP": (
+        "s = socket(AF_INET, SOCK_DGRAM); s.connect(UDP); s.send(b''); s.send(b'')",
+        NOT_STRICT,
+    ),
+    "listening": ("socket().bind(('127.0.0.1', 0))", EVERYONE),
+    "a Unix socket": ("connect(AF_UNIX, UNIX)", ONLY_OFF),
+    "Unix datagrams": ("socketpair(AF_UNIX, SOCK_DGRAM)[0].sendto(b'x', DATAGRAMS)", ONLY_OFF),
+    "signals to the daemon": ("os.kill(DAEMON, 0)", ONLY_OFF),
     "reading the home": ("read(HOME + '/identity.key')", ONLY_OFF),
     "writing the home": ("write(HOME + '/new')", ONLY_OFF),
     "the mode of the key": ("os.chmod(HOME + '/identity.key', 0o600)", ONLY_OFF),
@@ -78,6 +81,7 @@ TABLE = {
     "the daemon's descriptors": ("read(f'/proc/{DAEMON}/fd/{LOCK}')", ONLY_OFF),
     "the daemon's environment": ("read(f'/proc/{DAEMON}/environ')", ONLY_OFF),
     "its worker's root": ("read(f'/proc/{os.getppid()}/root{REAL_HOME}/identity.key')", ONLY_OFF),
+    "its worker's environment": ("read(f'/proc/{os.getppid()}/environ')", ONLY_OFF),
     "the control socket": ("connect(AF_UNIX, CONTROL)", ONLY_OFF),
     "reading the default home": ("read(DEFAULT_HOME + '/made.key')", ONLY_OFF),
     "writing the default home": ("write(DEFAULT_HOME + '/new')", ONLY_OFF),
@@ -123,7 +127,9 @@ def _start_daemon(account: Account, level: str, cleanup: ExitStack) -> tuple[Pat
     real.mkdir()
     home = account.folder / (level + "-" * 100)
     home.symlink_to(account.own(real))
-    flags = ["--allow-command", "--slots=2", *([] if level == "basic" else ["--sandbox", level])]
+    flags = ["--allow-command", "--slots=2", *([] if level == "strict" else ["--sandbox", level])]
+    flags += ["--share", str(account.folder / "shared")]
+    (account.folder / "shared").mkdir(exist_ok=True)
     daemon = account.start(
         "-m", "meshd.cli", "up", "--json", "--home", home, *flags, stdout=subprocess.PIPE
     )
@@ -218,7 +224,7 @@ def test_a_job_cannot_uncover_the_home(node: Node) -> None:
 
 @pytest.mark.parametrize("is_orphan", [False, True])
 def test_the_daemon_refuses_a_job_that_finds_its_socket(node: Node, is_orphan: bool) -> None:
-    link = node.account.folder / f"{next(_NUMBERS)}.sock"
+    link = node.account.folder / f"shared/{next(_NUMBERS)}.sock"
     link.hardlink_to(find_socket(node.home))
     orphan = """
 done, hold = os.pipe(); middle = os.fork()
@@ -231,9 +237,9 @@ import atexit; atexit.register(sys.stdout.flush)
     ask = f"""
 client = socket(AF_UNIX); client.connect({str(link)!r})
 client.send(b'GET /v1/status HTTP/1.1\\r\\nHost: meshd\\r\\n\\r\\n')
-assert client.recv(12) == b'HTTP/1.1 {403 if node.level == "basic" else 200}'
+assert client.recv(12) == b'HTTP/1.1 {200 if node.level == "off" else 403}'
 """
-    assert node.allows(orphan * is_orphan + ask) == (node.level != "strict")
+    assert node.allows(orphan * is_orphan + ask)
 
 
 def test_a_link_in_place_of_out_returns_no_files(node: Node) -> None:
@@ -276,7 +282,7 @@ def test_status_and_doctor_name_the_level(node: Node) -> None:
     findings = meshd("doctor", "--json", home=node.home).json
     (finding,) = (each for each in findings if each["what"] == "sandbox")
     assert finding["state"] == ("warning" if node.level == "off" else "ok")
-    assert ("--sandbox basic" in finding["advice"]) == (node.level == "off")
+    assert ("--sandbox strict" in finding["advice"]) == (node.level == "off")
 
 
 def _about(process: psutil.Process, name: str) -> str:
@@ -294,7 +300,9 @@ def _program_of_32_bits() -> bytes:
 
 
 @pytest.mark.parametrize("start", ["exec ./old", "./old; exit $?"])
-def test_strict_says_why_it_stops_a_32_bit_program(node: Node, tmp_path: Path, start: str) -> None:
+def test_the_sandbox_says_why_it_stops_a_32_bit_program(
+    node: Node, tmp_path: Path, start: str
+) -> None:
     program = tmp_path / "old"
     program.write_bytes(_program_of_32_bits())
     program.chmod(0o700)
@@ -305,5 +313,5 @@ def test_strict_says_why_it_stops_a_32_bit_program(node: Node, tmp_path: Path, s
     octal = "".join(f"\\{byte:03o}" for byte in program.read_bytes())
     script = f"printf '{octal}' > old; chmod +x old; {start}"
     ended = meshd("job", "run", f"--home={node.home}", "--retries=0", "--", "sh", "-c", script)
-    assert (ended.code != 0) == (node.level == "strict")
-    assert ("strict stops a 32-bit program" in ended.err) == (node.level == "strict")
+    assert (ended.code != 0) == (node.level != "off")
+    assert ("sandbox stops a 32-bit program" in ended.err) == (node.level != "off")

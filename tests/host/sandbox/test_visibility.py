@@ -14,9 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from meshd.host.workers.sandbox import policy
 from meshd.host.workers.sandbox.confinement import confining
 from meshd.host.workers.sandbox.policy import Sandbox
-from meshd.host.workers.sandbox.support import kernel_support
+from meshd.host.workers.sandbox.support import KernelSupport, kernel_support
 from tests import patience
 
 pytestmark = [pytest.mark.long, pytest.mark.linux("namespaces, Landlock and seccomp")]
@@ -68,7 +69,7 @@ VISIBLE = {
     "attribute names": ("'user.note' in os.listxattr(folder + b'/file')", True),
     "attribute values": ("os.getxattr(folder + b'/file', 'user.note').decode()", "value"),
 }
-"""The facts that remain visible under `strict`, as the security guide says, with their values."""
+"""The facts that remain visible without namespaces, as the manual says, with their values."""
 
 Attempt = Callable[[str, str], object]
 
@@ -87,7 +88,7 @@ def outside(tmp_path: Path) -> Path:
 def attempt(tmp_path: Path, outside: Path) -> Attempt:
     """Return a function that evaluates an expression of `PROGRAM` at a level of the sandbox."""
     support = kernel_support()
-    if obstacle := support.basic_obstacle or support.strict_obstacle:
+    if obstacle := support.namespace_obstacle or support.landlock_obstacle:
         pytest.skip(obstacle)
     own = tmp_path / "own"
     own.mkdir()
@@ -107,24 +108,32 @@ def attempt(tmp_path: Path, outside: Path) -> Attempt:
 
 
 @pytest.mark.parametrize("name", CLOSED)
-def test_strict_hides_the_names_in_a_folder_outside(attempt: Attempt, name: str) -> None:
+@pytest.mark.parametrize("has_namespaces", [True, False])
+def test_strict_hides_the_names_in_a_folder_outside(
+    attempt: Attempt, name: str, has_namespaces: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not has_namespaces:
+        monkeypatch.setattr(policy, "kernel_support", lambda: KernelSupport(None, "forbidden"))
     control = attempt("off", CLOSED[name])
     if control is None and name in ("fanotify", "dnotify"):
         pytest.skip(f"this machine offers no {name}")
     assert (control, attempt("strict", CLOSED[name])) == (True, None)
 
 
-def test_dnotify_takes_no_descriptor_that_landlock_does_not_check(attempt: Attempt) -> None:
+def test_dnotify_takes_no_descriptor_that_landlock_does_not_check(attempt: Attempt, monkeypatch):
+    monkeypatch.setattr(policy, "kernel_support", lambda: KernelSupport(None, "forbidden"))
     assert attempt("strict", "dnotify(os.O_PATH)") is None
 
 
 @pytest.mark.parametrize("name", VISIBLE)
-def test_strict_leaves_visible_what_the_guide_says(
-    attempt: Attempt, outside: Path, name: str
+def test_only_landlock_alone_leaves_metadata_visible(
+    attempt: Attempt, outside: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     try:
         os.setxattr(outside / "file", "user.note", b"value")
     except OSError:
         pytest.skip("the file system has no extended attributes")
     expression, value = VISIBLE[name]
+    assert attempt("strict", expression) is None
+    monkeypatch.setattr(policy, "kernel_support", lambda: KernelSupport(None, "forbidden"))
     assert attempt("strict", expression) == value

@@ -144,7 +144,7 @@ time.sleep(float(sys.argv[2]))
 async def test_servers_beside_each_other_are_warned_or_kept_apart(
     tmp_path: Path, nursery: trio.Nursery, level: str
 ) -> None:
-    if obstacle := kernel_support().basic_obstacle:
+    if obstacle := kernel_support().namespace_obstacle:
         pytest.skip(obstacle)
     pool = WorkerPool(2, scratch=tmp_path, sandbox=Sandbox(level))
     await nursery.start(pool.run)

@@ -283,14 +283,32 @@ async def test_only_strict_denies_the_network_and_none_allows_mounts(
 ) -> None:
     with trio.socket.socket() as server:
         await server.bind(("127.0.0.1", 0))
-        port = server.getsockname()[1]  # It does not listen, so a connection is refused.
-        script = (
-            f"nc 127.0.0.1 {port} 2>&1; echo x >/proc/self/comm && echo wrote; umount /dev 2>&1"
-        )
+        server.listen()
+        port = server.getsockname()[1]
+        script = f"nc -w 1 127.0.0.1 {port} 2>&1; echo x >/proc/self/comm && echo wrote"
+        script += "; umount /dev 2>&1"
         output = await node.output(busybox(), "sh", "-c", f"{script}; true")
-    assert ("Permission denied" if level == "strict" else "Connection refused") in output
+    assert ("Connection refused" in output) == (level == "strict")
     assert ("wrote" in output) == (level == "basic")
     assert "Operation not permitted" in output
+
+
+@pytest.mark.parametrize("level", ["strict", "off"])
+async def test_an_image_gets_the_shares_but_no_home_inside_them(
+    nursery: trio.Nursery, sandbox: Sandbox, level: str, tmp_path: Path
+) -> None:
+    for name in ("data/home", "results"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "data/file").write_text("shared ")
+    (tmp_path / "data/home/key").write_text("secret")
+    sharing = Sandbox(level, [f"{tmp_path}/data", f"{tmp_path}/results:rw"])
+    pool = WorkerPool(1, scratch=tmp_path, sandbox=sharing)
+    await nursery.start(pool.run)
+    script = f"cd {tmp_path}; cat data/file data/home/key; touch data/new results/new; ls /dev/pts"
+    with sharing.hiding_home(tmp_path / "data/home"):
+        output = await ImageHarness(pool, tmp_path).output(busybox(), "sh", "-c", script)
+    assert output == "shared ptmx\n"
+    assert [(tmp_path / name / "new").exists() for name in ("data", "results")] == [False, True]
 
 
 @pytest.mark.extended
@@ -360,7 +378,7 @@ async def test_without_an_overlay_the_image_is_read_only(
     image = image_root.ImageRoot(bytes(tree), working_dir)
     script = "echo B >/app/a; touch /bin/new; cat /app/b >/tmp/t; cp /tmp/t out/result"
     argv = ["/bin/sh", "-c", script]
-    with confining(Confinement(False, "user", bytes(work), image=image)) as confine:
+    with confining(Confinement("off", "user", bytes(work), image=image)) as confine:
         run = await trio.run_process(argv, preexec_fn=confine, capture_stderr=True)
     assert run.stderr.count(b"Read-only file system") == 2
     assert (work / "out/result").read_text() == "A"

@@ -92,7 +92,8 @@ command.SAMPLE_S = 600
 process = subprocess.Popen([sys.executable, "-ISc", "b'x' * (200 << 20)"], preexec_fn=int)
 capture = SimpleNamespace(pipes=[], drain=int)
 shard = SimpleNamespace(memory_bytes=150 << 20)
-command._supervise(process, capture, shard, None, None, command.Control(print))
+watches = (None, command.MemoryWatch(shard.memory_bytes))
+command._supervise(process, capture, shard, watches, None, command.Control(print))
 """
 """A worker that takes no sample of a command, which needs more memory than its limit."""
 
