@@ -223,8 +223,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Shard failures": {
         "command-not-allowed": (
-            "The node does not run command jobs.",
-            "Start the node with `--allow-command`.",
+            "The node does not run command jobs, or cannot confine this one.",
+            "Start the node with `--allow-command`. On a Mac it also needs `--sandbox off`.",
         ),
         "command-failed": ("The program exited with an error.", "See `meshd job logs`."),
         "environment-failed": (

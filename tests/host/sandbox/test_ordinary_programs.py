@@ -9,7 +9,7 @@ import os
 import socket
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -135,21 +135,25 @@ async def test_a_share_is_read_only_unless_it_has_rw(start: Start, tmp_path: Pat
     assert (tmp_path / "results/a/file").exists()
 
 
+@pytest.fixture(params=["/var/tmp", "/tmp"])
+def device(request: pytest.FixtureRequest) -> Iterator[Path]:
+    """A second name of /dev/zero."""
+    with tempfile.TemporaryDirectory(dir=request.param) as folder:
+        try:
+            os.mknod(f"{folder}/camera", 0o20600, os.makedev(1, 5))
+            Path(folder, "camera").open("rb").close()
+        except PermissionError:
+            pytest.skip("this user may not create a device")
+        yield Path(folder, "camera")
+
+
 @pytest.mark.parametrize("suffix", ["", ":rw"])
-async def test_a_shared_device_can_be_written_only_with_rw(start, support, tmp_path, suffix):
-    device = tmp_path / "camera"
-    try:
-        os.mknod(device, 0o20600, os.makedev(1, 5))
-        device.open("rb").close()
-    except PermissionError:
-        pytest.skip("this user may not create a device")
+async def test_a_shared_device_can_be_written_only_with_rw(start, support, device, suffix):
     read = f"head -c1 {device}"
-    write = f"echo >>{device}"
-    expected = [read, write] if suffix else [] if support.landlock_obstacle else [read]
-    node = await start(f"{device}{suffix}")
-    assert await succeeding(
-        node, f"test -c {device} && {read}", f"test -c {device} && {write}"
-    ) == [f"test -c {device} && {each}" for each in expected]
+    write = f"test -c {device} && echo >>{device}"
+    is_left_out = support.landlock_obstacle or device.is_relative_to("/tmp")
+    expected = [read, write] if suffix else [] if is_left_out else [read]
+    assert await succeeding(await start(f"{device}{suffix}"), read, write) == expected
 
 
 async def test_a_share_never_uncovers_a_home_inside_it(start: Start, tmp_path: Path) -> None:

@@ -250,10 +250,13 @@ class Sandbox:
 
     def _with_shares(self, confinement: Confinement) -> Confinement:
         self._check_homes()
-        read_only = self._shared.read_only
-        if confinement.image is not None or not confinement.has_landlock:
-            # A read-only mount would not keep the command from writing to a device.
-            read_only = tuple(path for path in read_only if not _is_device(path))
+        # Only Landlock keeps a command from writing to a device, and not inside /tmp or an image.
+        is_enforced = confinement.has_landlock and confinement.image is None
+        read_only = tuple(
+            path
+            for path in self._shared.read_only
+            if (is_enforced and not path.startswith(b"/tmp/")) or not _is_device(path)
+        )
         return replace(
             confinement,
             read_only=confinement.read_only + read_only,
