@@ -20,6 +20,7 @@ from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.terminal import print_bytes
 from meshd.host.config import PREFIX, Config, load_config, sources_of, up_command
+from meshd.host.workers.sandbox.shares import Share
 
 SYSTEMD = """\
 [Unit]
@@ -41,7 +42,7 @@ OOMPolicy=continue
 UMask=0077
 NoNewPrivileges=yes
 ProtectSystem=strict
-ReadWritePaths={home}
+ReadWritePaths={home}{shares}
 {tmp}
 LimitNOFILE=65536
 
@@ -104,7 +105,8 @@ def unit(
 def _systemd(service: _Service, config: Config) -> str:
     home = str(service.home)
     files = (config.certificate, *config.trust, *config.catalog, *config.bookings)
-    paths = (home, sys.executable, __file__, *files)
+    shares = list(map(Share.parse, config.share))
+    paths = (home, sys.executable, __file__, *files, *(f"{each.path}/" for each in shares))
     in_tmp = any(path.startswith(("/tmp/", "/var/tmp/")) for path in paths)
     owner = ["-o", service.user] if service.user else []
     script = 'test -e "$0" || exec install -d -m 700 "$@" "$0"'
@@ -114,6 +116,8 @@ def _systemd(service: _Service, config: Config) -> str:
         make_home=_command_line(["/bin/sh", "-c", script, home, *owner]),
         start=_command_line(up_command(service.home, {})),
         home=_word(home),
+        # With the dash, the unit starts even if the path is missing.
+        shares="".join(f" {_word(f'-{each.path}')}" for each in shares if each.is_writable),
         tmp=SHARED_TMP if in_tmp or not fits_a_socket(service.home / SOCKET) else "PrivateTmp=yes",
         target="multi-user.target" if service.user else "default.target",
     )

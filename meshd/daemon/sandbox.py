@@ -17,6 +17,7 @@ from meshd.host.config import Config
 from meshd.host.workers.sandbox.policy import UNCONFINED_ADVICE, Sandbox
 from meshd.node.node import Node
 from meshd.scheduler.jobs.job_ids import IdKind, parse_id
+from protocols.errors import MeshError
 from protocols.types import NodeId
 
 _MARKER = "sandboxed"
@@ -57,9 +58,12 @@ def origin_refusal(home: Path, sandbox: Sandbox, origins: Iterable[NodeId]) -> s
     On a machine that cannot confine commands, a local mesh runs only those of its own daemons.
     """
     laboratory = sandbox.enforcement.obstacle and LaboratoryFolder.of_home(home)
-    if not laboratory or laboratory.read().names.keys() >= set(origins):
+    if not laboratory:
         return ""
-    return _not_the_owners(sandbox)
+    try:
+        return "" if laboratory.read().names.keys() >= set(origins) else _not_the_owners(sandbox)
+    except MeshError as error:
+        return error.message
 
 
 def shard_refusal(home: Path, sandbox: Sandbox, node: Node, run: str) -> str:
@@ -77,7 +81,7 @@ def shard_refusal(home: Path, sandbox: Sandbox, node: Node, run: str) -> str:
 
 def _not_the_owners(sandbox: Sandbox) -> str:
     cause = f"this node cannot confine commands, as {sandbox.enforcement.obstacle}"
-    return f"{cause}, so it refuses those of tokens and of other meshes' nodes; {UNCONFINED_ADVICE}"
+    return f"{cause}, so it refuses those of tokens and of other nodes; {UNCONFINED_ADVICE}"
 
 
 def sandbox_status(sandbox: Sandbox) -> SandboxStatus:

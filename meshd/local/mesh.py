@@ -188,7 +188,9 @@ class LocalMesh:
         for daemon in daemons:
             self._laboratory.enrol(daemon.home)
         first = read_settings(self.daemons[0].home)  # A new daemon is confined as that one is.
-        inherited = {key: first[key] for key in ("sandbox", "share") if key in first}
+        inherited: dict[str, Any] = {
+            key: first[key] for key in ("sandbox", "share") if key in first
+        }
         for daemon in stopped:
             saved = read_settings(daemon.home)
             hardware = self.layout.settings.get(daemon.name, {})

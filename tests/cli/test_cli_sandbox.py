@@ -70,6 +70,11 @@ def test_a_share_is_saved_apart_from_config_toml_and_may_go_missing(start, tmp_p
     assert load_config(home, {}, {}).share == ()
 
 
+def test_a_systemd_unit_leaves_the_shares_in_reach(tmp_path: Path) -> None:
+    unit = meshd("unit", home=tmp_path, MESHD_SHARE="/srv/maps,/srv/results:rw").out
+    assert f"ReadWritePaths={tmp_path} -/srv/results\n" in unit
+
+
 def test_only_a_node_with_a_network_runs_an_explicit_network_host(start) -> None:
     strict = start("strict")
     on_host = ("--network", "host", "--")

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import sys
 
+_FORKSERVER_SINCE = (3, 14)
+"""The first version of Python whose default start method is not `fork`."""
+
 
 def fork_if_sockets_are_denied() -> None:
     """Make `fork` the default start method if `forkserver` is, and could not create its socket."""
-    if sys.version_info < (3, 14):  # Earlier versions fork by default.
+    if sys.version_info < _FORKSERVER_SINCE:
         return
     import multiprocessing
     import socket
@@ -17,4 +20,4 @@ def fork_if_sockets_are_denied() -> None:
     except PermissionError:
         # Unlike `set_start_method`, this leaves the program free to choose another method.
         context = multiprocessing.context._default_context
-        context._default_context = multiprocessing.get_context("fork")
+        context._default_context = multiprocessing.context.ForkContext()

@@ -334,8 +334,8 @@ def _caches() -> list[Path]:
     """Return the folders outside a home from which a daemon loads compiled code."""
     bases = [os.environ.get("XDG_CACHE_HOME"), _user_home() / ".cache"]
     users = [Path(base, "meshd") for base in bases if base]
-    folders = filter(None, (*users, os.environ.get("NUMBA_CACHE_DIR"), sys.pycache_prefix))
-    return [Path(os.path.realpath(folder)) for folder in folders]
+    others = map(Path, filter(None, (os.environ.get("NUMBA_CACHE_DIR"), sys.pycache_prefix)))
+    return [Path(os.path.realpath(folder)) for folder in (*users, *others)]
 
 
 def _is_device(path: bytes) -> bool:
