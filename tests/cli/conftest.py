@@ -79,7 +79,7 @@ class Homes:
 FLAGS = {
     "alice": ("--allow-command", "--slots", "2"),
     "bob": (),
-    "carol": ("--allow-command", "--label", "gpu", "--label", "warm"),
+    "carol": ("--allow-command", "--label", "gpu", "--label", "warm", "--sandbox", "basic"),
 }
 """Additional `meshd up` flags for each of the linked daemons."""
 

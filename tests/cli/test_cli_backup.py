@@ -136,10 +136,11 @@ def test_an_operator_is_led_from_a_damaged_row_to_a_sound_backup(tmp_path: Path)
 
 def test_a_backup_under_load_restores_one_instant_at_another_path(tmp_path: Path) -> None:
     home, backup, new = (tmp_path / name for name in ("a", "backup", "new"))
-    node = up(home, "--name", "a", "--allow-command")["id"]
+    gate = tmp_path / "gates/gate"
+    gate.parent.mkdir()
+    node = up(home, "--name", "a", "--allow-command", "--share", str(gate.parent))["id"]
     run(home, "job run --id done -- echo result")
     run(home, "standing run count --published camera/* --on a -- wc -c")
-    gate = tmp_path / "gate"
     wait = f"for i in $(seq 900); do [ -e {gate} ] && break; sleep 0.1; done"
     submit(home, "open", wait)
     sent, before = back_up_under_load(home, backup)

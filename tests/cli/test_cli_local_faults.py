@@ -57,9 +57,10 @@ class Diamond:
 @pytest.fixture
 def local(tmp_path: Path) -> Iterator[Diamond]:
     (tmp_path / "lab.toml").write_text(DIAMOND)
+    (tmp_path / "marks").mkdir()
     diamond = Diamond(tmp_path)
     try:
-        diamond("up", str(tmp_path / "lab.toml"))
+        diamond("up", str(tmp_path / "lab.toml"), "--share", f"{tmp_path}/marks:rw")
         yield diamond
     finally:
         removed = diamond("down")["removed"]
@@ -67,14 +68,15 @@ def local(tmp_path: Path) -> Iterator[Diamond]:
 
 
 def test_running_job_survives_a_cut_and_a_kill(local: Diamond, tmp_path: Path) -> None:
-    script = f"touch {tmp_path}/at-{{shard}}; until [ -e {tmp_path}/go ]; do sleep 0.2; done"
+    marks = tmp_path / "marks"
+    script = f"touch {marks}/at-{{shard}}; until [ -e {marks}/go ]; do sleep 0.2; done"
     command = ["sh", "-c", script + "; echo {shard}"]
     job = Mesh(local.homes["a"]).submit(Job(kind="command", command=command, shards=6))
-    until(lambda: len(list(tmp_path.glob("at-*"))) == 3, WITHIN_S)
+    until(lambda: len(list(marks.glob("at-*"))) == 3, WITHIN_S)
     local("cut", "a", "b")
     until(lambda: local.peers("a") == ["c"], WITHIN_S)
     assert local("kill", "b")["changed"] == ["b"]
-    (tmp_path / "go").touch()
+    (marks / "go").touch()
     assert meshd("job", "watch", job, home=local.homes["a"]).code == 0
     assert meshd("job", "result", job, home=local.homes["a"]).out.split() == list("012345")
 

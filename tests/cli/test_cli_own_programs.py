@@ -25,7 +25,7 @@ from tests.cli.conftest import MESHD, CommandRun, Homes, meshd, up
 @pytest.fixture(scope="module")
 def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     home = tmp_path_factory.mktemp("alone")
-    up(home, "--name", "alone", "--allow-command", "--slots", "2")
+    up(home, "--name", "alone", "--allow-command", "--slots", "2", "--share", str(home.parent))
     yield home
     meshd("down", home=home)
 

@@ -86,7 +86,7 @@ def test_only_a_node_with_a_network_runs_an_explicit_network_host(start) -> None
     basic = start("basic", "--sandbox", "basic")
     assert meshd("connect", meshd("id", "--address", home=basic).out.strip(), home=strict).code == 0
     patience.until(lambda: run(strict, *on_host, "true").code == 0, 30)
-    ran = run(strict, "--shards=4", *on_host, "printenv", "MESHD_NODE")
+    ran = run(strict, "--shards=4", *on_host, "printenv", "MESHD_WORKER_NODE")
     assert ran.out.split() == ["basic"] * 4
 
 
@@ -102,7 +102,7 @@ def test_a_resident_program_gets_the_shares_and_is_told_what_it_lacks(start, tmp
     mesh.start_resident("lacking", ["cat", f"{tmp_path}/notes"], on=["a"])
     patience.until(lambda: "camera/picture" in str(mesh.resident_logs("reader")), 30)
     patience.until(lambda: "--share PATH" in str(mesh.resident("lacking")), 30)
-    words = ("resident", "exec", "reader", "--", "cat", f"{tmp_path}/camera/picture")
+    words = ("resident", "exec", "reader", "--on=a", "--", "cat", f"{tmp_path}/camera/picture")
     assert "camera/picture" in meshd(*words, MESHD_HOME=str(home)).out
 
 

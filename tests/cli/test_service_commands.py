@@ -55,7 +55,7 @@ def test_an_update_keeps_the_settings_that_it_does_not_give(specs):
     ("options", "lost"),
     [
         ("--turn-timeout 1m", ["'limits.wall_s'"]),
-        ("--network host --reset on", ["'network'", "'placement.nodes'"]),
+        ("--reset network --reset on", ["'network'", "'placement.nodes'"]),
         ("--reset env -e B=2", ["the variable A"]),
     ],
 )

@@ -137,7 +137,7 @@ class RealTestbed(Testbed):
         options = f"size={DISK_SIZE},mode=700"
         subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", home], check=True)
         cleanup.callback(subprocess.run, ["umount", "--lazy", home], check=True)
-        flags = ("--name", name, "--allow-command", "--slots", "1")
+        flags = ("--name", name, "--allow-command", "--slots", "1", "--share", str(self._folder))
         up(home, *flags, FSYNC_DELAY_FILE=str(self._delay_file(name)))
         self._pids[name] = self[name].status()["pid"]
         cleanup.callback(self._kill, name)

@@ -15,7 +15,15 @@ from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults
 from meshd.scheduler.jobs.coordinator.offers import options_of
 from protocols.errors import InputError
-from protocols.features import NODE_FEATURES, V5, V5_FEATURES, features_of, unsupported
+from protocols.features import (
+    HOST_NETWORK,
+    NODE_FEATURES,
+    V5,
+    V5_FEATURES,
+    features_of,
+    guardian_features,
+    unsupported,
+)
 from protocols.jobspec import JobSpec, ShardSpec
 from tests.host.images.image_builder import Image, file, layer, write_archive
 
@@ -41,8 +49,15 @@ def test_each_stage_s_keys_reach_its_shards_and_need_a_new_node(tmp_path: Path) 
 
 
 def test_a_job_without_the_options_needs_no_feature(tmp_path: Path) -> None:
-    keys = ContainerOptions(None, None, None, None, "host").to_keys()
+    keys = ContainerOptions().to_keys()
     assert not features_of(spec_of(tmp_path, command=["true"], **keys))
+
+
+def test_only_the_shards_of_a_job_on_the_host_network_avoid_strict_nodes(tmp_path: Path) -> None:
+    spec = spec_of(tmp_path, command=["true"], network="host")
+    assert unsupported(features_of(spec), {*NODE_FEATURES, "sandbox.strict"}) == {HOST_NETWORK}
+    assert not unsupported(features_of(spec), {*NODE_FEATURES, "sandbox.basic"})
+    assert not unsupported(guardian_features(spec), {*NODE_FEATURES, "sandbox.strict"})
 
 
 @pytest.mark.parametrize(

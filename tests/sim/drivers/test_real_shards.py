@@ -17,6 +17,7 @@ import pytest
 
 from meshd.client import AsyncMesh, Job, Limits, MeshError, Placement
 from meshd.core import RunShard
+from meshd.host.workers.sandbox.shares import SandboxSettings
 from protocols.types import SECOND
 from sim import Simulation
 from sim.drivers.programs import real_shards
@@ -61,8 +62,8 @@ with Simulation({TRIANGLE | {"duration": "60s"}}, allow_commands=True) as mesh:
 
 
 @pytest.fixture(scope="module")
-def shared_workers() -> Iterator[RealShards]:
-    shards = RealShards()
+def shared_workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealShards]:
+    shards = RealShards(settings=SandboxSettings(share=(f"{tmp_path_factory.getbasetemp()}:rw",)))
     yield shards
     shards.close()
 
@@ -310,7 +311,7 @@ def test_ctrl_c_ends_a_hung_program_and_leaves_no_process(tmp_path: Path) -> Non
     threading.Thread(target=interrupt, daemon=True).start()
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
-        with Simulation(TRIANGLE, allow_commands=True) as mesh:
+        with Simulation(TRIANGLE, allow_commands=True, share=[f"{tmp_path}:rw"]) as mesh:
             mesh.run_for(5)
             with pytest.raises(KeyboardInterrupt):
                 mesh.client("a").run(shell(f"trap '' TERM; : >{started}; sleep 999"))

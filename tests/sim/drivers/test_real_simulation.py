@@ -224,7 +224,9 @@ def test_an_exception_says_how_to_keep_the_logs(leaves_nothing):
 def test_a_pause_freezes_a_shard_which_still_ends_with_the_run(leaves_nothing, tmp_path):
     scenario = {"members": ["a"], "duration": "5m"}
     file = tmp_path / "pid"
-    with Simulation(scenario, driver="real", processes=1, allow_commands=True) as mesh:
+    with Simulation(
+        scenario, driver="real", processes=1, allow_commands=True, share=[f"{tmp_path}:rw"]
+    ) as mesh:
         script = f"sleep 200 & echo $! >{file}; wait"
         mesh.client("a").submit(Job(command=["sh", "-c", script], guardians=1))
         wait_until(lambda: file.exists() and file.read_text())
