@@ -77,9 +77,10 @@ class Machine:
     def run(self, *words: str, program: tuple[str, ...] = ()) -> Any:
         """Run a command of the installed release, which must succeed, and return its JSON."""
         options = ("--json", "--home", self.home)
+        path = f"{self.home.parent / 'site'}:{self.installation}"
         done = subprocess.run(
             [sys.executable, "-P", "-m", "meshd.cli", *words, *options, *program],
-            env=os.environ | {"PYTHONPATH": f"{self.home.parent / 'site'}:{self.installation}"},
+            env=os.environ | {"PYTHONPATH": path, "MESHD_SHARE": str(self.home.parent)},
             cwd=self.home.parent,
             capture_output=True,
             timeout=HUNG_S,

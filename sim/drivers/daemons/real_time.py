@@ -349,7 +349,15 @@ async def open_mesh(
         folder = str(setting.folder)
         keys = secret_keys(seed, setting.names)
         setup = ProcessSetup(
-            scenario, folder, homes, seed, keys, speed, logs, options.allow_commands, options.sandbox
+            scenario,
+            folder,
+            homes,
+            seed,
+            keys,
+            speed,
+            logs,
+            options.allow_commands,
+            options.sandbox,
         )
         async with trio.open_nursery() as nursery:
             mesh = RealMesh(scenario, setting, seed, nursery, speed, Path(homes), keys)
