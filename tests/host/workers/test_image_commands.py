@@ -285,7 +285,7 @@ async def test_only_strict_denies_the_network_and_none_allows_mounts(
         await server.bind(("127.0.0.1", 0))
         server.listen()
         port = server.getsockname()[1]
-        script = f"nc -w 1 127.0.0.1 {port} 2>&1; echo x >/proc/self/comm && echo wrote"
+        script = f"timeout 1 nc 127.0.0.1 {port} 2>&1; echo x >/proc/self/comm && echo wrote"
         script += "; umount /dev 2>&1"
         output = await node.output(busybox(), "sh", "-c", f"{script}; true")
     assert ("Connection refused" in output) == (level == "strict")
