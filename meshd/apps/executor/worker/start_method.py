@@ -20,4 +20,4 @@ def fork_if_sockets_are_denied() -> None:
     except PermissionError:
         # Unlike `set_start_method`, this leaves the program free to choose another method.
         context = multiprocessing.context._default_context
-        context._default_context = multiprocessing.context.ForkContext()
+        vars(context)["_default_context"] = multiprocessing.context.ForkContext()
