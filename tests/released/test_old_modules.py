@@ -12,6 +12,9 @@ import pytest
 from meshd.base.old_names import _table
 from tests.released.mixed_mesh import since
 
+DELETED = ("meshd.host.adapters.home_age", "meshd.host.workers.sandbox.namespace_cache")
+"""The modules that are gone without a successor. The manual has never named them."""
+
 
 def python(*words: str) -> str:
     done = subprocess.run([sys.executable, "-P", *words], capture_output=True, text=True)
@@ -24,6 +27,7 @@ def python(*words: str) -> str:
 def test_every_module_of_a_release_imports_and_none_runs_twice(version: str):
     listed = Path(__file__).parent / version / "modules.txt"
     names = [name for name in listed.read_text().split() if not name.endswith("__main__")]
+    names = [name for name in names if name not in DELETED]
     assert len(names) > 300
     program = """
 import importlib, sys
