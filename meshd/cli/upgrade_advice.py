@@ -67,9 +67,13 @@ def _resident_sandboxes(client: Client, nodes: list[dict[str, Any]]) -> Iterator
         ]
         if names:
             found = (
-                f"once {some_names(names)} is upgraded, {program['name']} can reach neither the "
-                "network nor the files and devices there"
+                f"after the upgrade, the default sandbox keeps {program['name']} from the network, "
+                f"the files and the devices of {some_names(names)}"
             )
-            advice = "if it needs them, run these there after the installation and before the start"
-            commands = ("meshd config set sandbox basic", "meshd config set share PATH[:rw] ...")
+            advice = (
+                "after the installation and before the start there, run the first command if it "
+                "needs the network, and the second with the paths that it needs"
+            )
+            settings = ("sandbox basic", "share READ_PATH WRITTEN_PATH:rw")
+            commands = tuple(f"meshd config set {each}" for each in settings)
             yield Finding("upgrade", "warning", found, advice, commands)

@@ -23,7 +23,15 @@ from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import ACCELERATOR, OWN_WORK, PYTHON, features_of, memory_in, unsupported
+from protocols.features import (
+    ACCELERATOR,
+    HOST_NETWORK,
+    OWN_WORK,
+    PYTHON,
+    features_of,
+    memory_in,
+    unsupported,
+)
 from protocols.jobspec import (
     ANY_ACCELERATOR,
     CPU,
@@ -262,6 +270,8 @@ class PlacementConstraints:
     def _features(self, wanted: frozenset[str]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
             missing = ", ".join(sorted(missing_features(self._router, node, wanted)))
+            if missing == HOST_NETWORK:
+                return "it has --sandbox strict, so it gives no program its network"
             return f"its release of meshd lacks {missing}" if missing else ""
 
         return check
