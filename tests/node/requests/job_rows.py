@@ -23,6 +23,7 @@ from meshd.node.requests import (
 from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
+from protocols.features import NODE_FEATURES, SANDBOX
 from protocols.jobspec import Limits, OutputsOf, PlacementSpec, ShardSpec
 from tests.node.requests.job_calls import (
     cancel,
@@ -277,6 +278,12 @@ async def job_on_a_node_without_slots(mesh):
 @row("no-candidates", "gpu")
 async def label_that_no_node_has(mesh):
     return await submit(mesh, placement=PlacementSpec(labels=("gpu",)))
+
+
+@row("no-candidates", "start it with --sandbox basic")
+async def host_network_on_a_strict_node(mesh):
+    mesh.patch(job_admission, "advertised_by", lambda *_: (*NODE_FEATURES, f"{SANDBOX}strict"))
+    return await submit(mesh, network="host")
 
 
 @row("no-candidates", "lower limits.cores")
