@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from meshd.base.names import some_names
@@ -33,7 +34,8 @@ def _adoption(
     from meshd.host.remembered_nodes import RememberedNode, remembered_nodes
 
     known = dict.fromkeys(map(NodeId, status["trust"]["allow"]), RememberedNode())
-    known |= remembered_nodes(client.home)
+    if Path(status["home"]).resolve() == client.home.resolve():  # The daemon may be remote.
+        known |= remembered_nodes(client.home)
     known |= {row["node"]: RememberedNode(row["name"], row["site"]) for row in nodes}
     words = [f"{node}={each.site}" if each.site else node for node, each in known.items()]
     names = ", ".join(sorted(each.name or node for node, each in known.items()))
