@@ -84,14 +84,23 @@ def test_parts_are_joined_by_reflinks_wherever_they_are_aligned(xfs):
     assert before - free_bytes(xfs) < 10 * MB
 
 
-def test_a_reflink_makes_the_second_name_of_a_large_file_independent(xfs, monkeypatch):
-    monkeypatch.setattr(run_folder, "_COPIED_BYTES_MAX", COPY_BYTES)
+def test_a_reflink_makes_the_second_name_of_a_large_file_independent(xfs):
     (xfs / "program").write_bytes(bytes(2 * COPY_BYTES))
     (xfs / "program").chmod(0o755)
     run_folder._duplicate(xfs / "program", xfs / "second")
     (xfs / "second").write_bytes(b"")
     assert (xfs / "program").stat().st_size == 2 * COPY_BYTES
     assert os.access(xfs / "second", os.X_OK)
+
+
+@pytest.mark.long
+def test_the_two_names_of_a_very_large_file_are_two_files_without_reflinks(tmp_path):
+    size = 257 << 20
+    with (tmp_path / "first").open("wb") as file:
+        file.truncate(size)
+    run_folder._duplicate(tmp_path / "first", tmp_path / "second")
+    (tmp_path / "second").write_bytes(b"")
+    assert (tmp_path / "first").stat().st_size == size
 
 
 def test_a_reflink_does_not_expose_a_flipped_bit_that_the_page_cache_hides(xfs):

@@ -39,9 +39,6 @@ PASSED_FOLDER = "upstream-out"
 _PROGRAM_HEADS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 """The magic bytes of executable files: `#!` scripts, and ELF and Mach-O binaries."""
 
-_COPIED_BYTES_MAX = 256 << 20
-"""Size above which a job's file gets its second name by a hard link, if not by a reflink."""
-
 _TAIL_BYTES = 2000
 """Maximum number of bytes from the end of a program's stderr that an error message quotes."""
 
@@ -252,18 +249,13 @@ def is_program(path: Path) -> bool:
 
 
 def _duplicate(file: Path, target: Path) -> None:
-    """Copy a file of the run to `target`, or hard-link it if it is too large to copy quickly.
+    """Copy a file of the run to `target`, by a reflink if it is large and the disk allows one.
 
-    A reflink or a real copy lets a command such as `sort files/x > x` work.
+    A hard link would be quicker, but a command such as `sort files/x > x` would empty its input.
     """
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    size = file.stat().st_size
-    if size >= COPY_BYTES:
+    if file.stat().st_size >= COPY_BYTES:
         with file.open("rb") as source, target.open("w+b") as copy:
             if append_reflink(source, copy):
                 return shutil.copymode(file, target)
-        target.unlink()
-    if size > _COPIED_BYTES_MAX:
-        target.hardlink_to(file)
-    else:
-        shutil.copy(file, target)
+    shutil.copy(file, target)
