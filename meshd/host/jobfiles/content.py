@@ -7,7 +7,8 @@ import socket
 import tempfile
 import weakref
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
@@ -43,6 +44,8 @@ class Content:
     """
 
     extents: tuple[Extent, ...] = ()
+    file_sizes: tuple[tuple[Path, int], ...] = field(default=(), compare=False)
+    """The whole files from which the content was made, each with the size that it had then."""
 
     @classmethod
     def of(cls, source: Path | bytes) -> Content:
@@ -55,14 +58,16 @@ class Content:
             size = len(source) if isinstance(source, bytes) else source.stat().st_size
         except OSError as error:
             raise InputError("missing-file", f"cannot read {source!s}: {error.strerror}") from None
-        return cls((Extent(source, 0, size),))
+        return cls(
+            (Extent(source, 0, size),), () if isinstance(source, bytes) else ((source, size),)
+        )
 
     @property
     def size(self) -> int:
         return sum(extent.size for extent in self.extents)
 
     def __add__(self, other: Content) -> Content:
-        return Content(self.extents + other.extents)
+        return Content(self.extents + other.extents, self.file_sizes + other.file_sizes)
 
     def __bytes__(self) -> bytes:
         return b"".join(self.chunks())
@@ -77,7 +82,10 @@ class Content:
                 extents.append(Extent(source, offset + low, high - low))
             begin = begin - size
             end = end - size
-        return Content(tuple(extents))
+        sources = {source for source, _, _ in extents if isinstance(source, Path)}
+        return Content(
+            tuple(extents), tuple(each for each in self.file_sizes if each[0] in sources)
+        )
 
     def parts(self) -> list[Content]:
         """Return the slices in which a multi-part file is stored.
@@ -95,7 +103,7 @@ class Content:
         """Yield the bytes in order, reading files in chunks of at most `READ_BYTES`.
 
         Raises:
-            InputError: "unreadable-file" if a file cannot be read or has become shorter.
+            InputError: "unreadable-file" if a file cannot be read or has changed its size.
         """
         for source, offset, size in self.extents:
             if isinstance(source, bytes):
@@ -104,6 +112,14 @@ class Content:
                 yield from source.read(offset, size)
             else:
                 yield from _read(source, offset, size)
+        self.check_sizes()
+
+    def check_sizes(self) -> None:
+        """Raise "unreadable-file" if a file has grown, so that the content is only a part of it."""
+        for path, size in self.file_sizes:
+            with suppress(FileNotFoundError):  # Whoever has read all of it may have removed it.
+                if path.stat().st_size > size:
+                    raise _unreadable(path, "it grew while it was read; finish writing it first")
 
     def joined_chunks(self) -> Iterator[bytes]:
         """Yield the same bytes as `chunks`, but at least `READ_BYTES` at a time except at the end.
