@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import html
+import json
 import re
 from collections.abc import Collection, Iterable, Iterator
+from functools import lru_cache
+from urllib.parse import quote, quote_plus
 
 from msgspec.structs import replace
 
@@ -16,6 +20,9 @@ MASK = "***"
 
 MASKED_VALUES_MAX = 128
 """Number of a program's latest secret values, present or replaced, that a node masks."""
+
+SPELLINGS_CACHED_MAX = 1_024
+"""Number of secret values whose quoted spellings are cached."""
 
 FRAGMENT_CHARS = 4
 """Minimum length of the part of a secret that is masked where a text may have been cut."""
@@ -59,7 +66,7 @@ def remember(values: Iterable[str], *specs: JobSpec | None) -> tuple[str, ...]:
 
 
 def mask(text: str, values: Collection[str]) -> str:
-    """Replace each exact copy of some values with `MASK`. Copies that overlap share one."""
+    """Replace each plain or quoted copy of some values with `MASK`. Overlapping ones share one."""
     return _replace_spans(text, _copies(text, values))
 
 
@@ -101,8 +108,35 @@ def split_unfinished(text: str, values: Collection[str]) -> tuple[str, str]:
 
 
 def _patterns(values: Collection[str]) -> list[str]:
-    lines = (line.strip() for value in values for line in value.splitlines())
-    return list(dict.fromkeys((*values, *(line for line in lines if len(line) >= LINE_CHARS))))
+    return list(dict.fromkeys(pattern for value in values for pattern in _spellings(value)))
+
+
+@lru_cache(SPELLINGS_CACHED_MAX)
+def _spellings(value: str) -> tuple[str, ...]:
+    """Return a value and its long lines, as they are and as common libraries quote them."""
+    lines = (line.strip() for line in value.splitlines())
+    parts = (value, *(line for line in lines if len(line) >= LINE_CHARS))
+    once = [spelling for part in parts for spelling in _quoted(part)]
+    # A structured log quotes the message of an error, which has quoted the value.
+    twice = (json.dumps(spelling)[1:-1] for spelling in once)
+    return tuple(dict.fromkeys((*once, *twice)))
+
+
+def _quoted(text: str) -> tuple[str, ...]:
+    """Return a text as it appears within the literals of Python, JSON, shells, URLs and HTML."""
+    data = text.encode(errors="surrogateescape")
+    return (
+        text,
+        repr(text)[1:-1],
+        repr(f'"{text}')[2:-1],  # A longer string with both kinds of quote escapes the single one.
+        ascii(text)[1:-1],
+        repr(data)[2:-1],
+        json.dumps(text, ensure_ascii=False)[1:-1],
+        text.replace("'", "'\"'\"'"),
+        text.replace("'", "'\\''"),
+        *(quote(data), quote(data, safe=""), quote_plus(data)),
+        html.escape(text),
+    )
 
 
 def _copies(text: str, values: Collection[str]) -> Iterator[tuple[int, int]]:
@@ -114,7 +148,12 @@ def _copies(text: str, values: Collection[str]) -> Iterator[tuple[int, int]]:
 
 
 def _cut_start(text: str, values: Collection[str]) -> list[tuple[int, int]]:
-    return [(0, length) for value in values if (length := _overlap(value, text))]
+    return [
+        (0, length)
+        for value in values
+        for each in _quoted(value)
+        if (length := _overlap(each, text))
+    ]
 
 
 def _overlap(left: str, right: str) -> int:

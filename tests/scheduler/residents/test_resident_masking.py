@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import html
+import json
 import random
+import shlex
 from itertools import pairwise
+from urllib.parse import urlencode
 
 import pytest
 from msgspec import msgpack
@@ -11,7 +15,7 @@ from msgspec.structs import replace
 
 from meshd.core import ResidentLogged
 from meshd.core.residents import RemoveResident, StartResident, StopResident
-from meshd.scheduler.residents import member, supervisor
+from meshd.scheduler.residents import member, secrets, supervisor
 from meshd.scheduler.residents.history import MASKED_ROW
 from meshd.scheduler.residents.secrets import (
     MASKED_VALUES_MAX,
@@ -143,3 +147,23 @@ def test_the_reason_for_a_rollback_crosses_a_gap() -> None:
     fleet.world.restart("a")
     fleet.wait(120)
     assert fleet.shown()["b"].rollback.startswith("[version 2 failed: exit status 1]\n")
+
+
+QUOTERS = {
+    "repr": repr,
+    "ascii": ascii,
+    "bytes": lambda value: str(value.encode()),
+    "json": json.dumps,
+    "an error in a JSON log": lambda value: json.dumps({"error": f"invalid: {value!r}"}),
+    "shell": shlex.quote,
+    "query": lambda value: urlencode({"key": value}),
+    "html": html.escape,
+}
+
+
+@pytest.mark.parametrize("quoted", QUOTERS.values(), ids=QUOTERS)
+@pytest.mark.parametrize("odd", ["\\", "'", '"', "'\"", "\t", " &", "é", "/€"])
+def test_a_secret_is_masked_however_a_library_quotes_it(quoted, odd: str) -> None:
+    value = f"Harbour{odd}Lantern"
+    masked = secrets.mask(quoted(value), [value])
+    assert "Harbour" not in masked and "Lantern" not in masked
