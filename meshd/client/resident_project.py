@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import metadata
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any
 
 from meshd.base.names import some_names
@@ -88,6 +88,7 @@ class ResidentProject:
             generated = self._metadata(root, warn)
             for warning in self._dependency_warnings():
                 warn(warning)
+        options["files"] = self._without_hidden(options["files"], warn)
 
         def warn_with_keys(warning: str) -> None:
             warn(with_table_keys(warning))
@@ -108,6 +109,27 @@ class ResidentProject:
         if faults:
             raise InputError("missing-file", "\n".join(faults))
         return names
+
+    def _without_hidden(self, names: list[StrPath], warn: Callable[[str], None]) -> list[str]:
+        """Replace each folder that contains hidden entries, such as .env, by its other entries."""
+        hidden: list[str] = []
+
+        def visible(name: str) -> list[str]:
+            path = self.folder / name
+            if path.is_symlink() or not path.is_dir() or not any(path.rglob(".*")):
+                return [name]
+            entries = sorted(entry.name for entry in path.iterdir() if entry.name != "__pycache__")
+            hidden.extend(str(PurePath(name, each)) for each in entries if each[0] == ".")
+            inner = (str(PurePath(name, each)) for each in entries if each[0] != ".")
+            return [found for each in inner for found in visible(each)]
+
+        named = expand_wildcards(self.folder, tuple(map(str, names)))
+        sent = [found for name in named for found in visible(name)]
+        if unsent := sorted(set(hidden).difference(str(PurePath(name)) for name in named)):
+            warn(
+                f"hidden files are not sent: {some_names(unsent)}; list any that it needs in `file`"
+            )
+        return sent
 
     def _own_script(self) -> list[str]:
         """Return the program of a command if it is given as ./PROGRAM, which then travels too."""

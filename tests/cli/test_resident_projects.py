@@ -163,6 +163,23 @@ def test_arguments_override_keys_and_variables_merge(tmp_path, monkeypatch):
     assert secrets == {"K": "from the environment", "L": "given"}
 
 
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_hidden_file_travels_only_if_it_is_named(tmp_path, is_named):
+    listed = ["data", *["src/ships/.env"] * is_named]
+    make_project(tmp_path, PROGRAM + f'on = "s-*"\nfile = {listed!r}')
+    for name in ("src/ships/.env", "src/ships/a/.git/b", "src/ships/a/c", "data/.key", "data/d"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(name)
+    warnings = []
+    project = ResidentProject.from_folder(tmp_path, "ships", {})
+    files = project.build(Client(tmp_path), ["s-1"], warnings.append).spec["files"]
+    paths = {file["path"] for file in files}
+    assert {"src/ships/a/c", "data/d"} <= paths
+    assert {path for path in paths if "/." in path} == set(listed[1:])
+    (warning,) = (each for each in warnings if "hidden" in each)
+    assert "data/.key" in warning and (".env" in warning) != is_named
+
+
 def test_a_dry_run_uploads_nothing(tmp_path, monkeypatch):
     make_project(tmp_path, PROGRAM + 'on = "s-*"\nlibrary = "asyncio"')
     (tmp_path / "src" / "ships" / "onboard.py").write_text("async def main(client): ...")
