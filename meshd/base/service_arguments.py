@@ -44,8 +44,8 @@ def check_request_text(text: str) -> None:
         raise InputError("bad-request", f"{message}; encode binary data as Base64")
 
 
-def command_warning(command: Sequence[str]) -> str | None:
-    """Return a warning if a well-known interpreter would keep a request from its script.
+def check_command(command: Sequence[str]) -> None:
+    """Raise "bad-service" if a well-known interpreter would keep a request from its script.
 
     The interpreter may follow a wrapper such as `env`, and its name may end in a version.
     """
@@ -53,16 +53,17 @@ def command_warning(command: Sequence[str]) -> str | None:
         name = word.rpartition("/")[2].rstrip("0123456789.")
         arguments = command[index + 1 :]
         if name in _SHELLS and _lacks_script_name(arguments):
-            return (
+            raise InputError(
+                "bad-service",
                 f'{name} -c takes the first request of each turn as $0, so "$@" lacks it; '
-                f"add a word for $0 after the script, as in: {name} -c SCRIPT {name}"
+                f"add a word for $0 after the script, as in: {name} -c SCRIPT {name}",
             )
         if name in _SCRIPT_OPTIONS and _reads_more_options(arguments, _SCRIPT_OPTIONS[name]):
-            return (
+            raise InputError(
+                "bad-service",
                 f"{name} takes a request such as -v as an option of its own, which can replace "
-                "the state or run the caller's code; end the command with --"
+                "the state or run the caller's code; end the command with --",
             )
-    return None
 
 
 def _lacks_script_name(arguments: Sequence[str]) -> bool:

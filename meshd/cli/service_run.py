@@ -298,7 +298,7 @@ def _upload(client: Client, name: str, keys: dict[str, Any], packages: Texts) ->
     else:
         built = build_job(check_job(ParsedDocument(keys), Path(), "the job", name))
     with working("sending the program"):
-        return upload_turn(client, built, keys, print_warning)
+        return upload_turn(client, built, keys)
 
 
 def _build_with_packages(

@@ -168,8 +168,7 @@ def test_the_requests_of_commands_refuse_invalid_text_too():
         ("python3 -c SCRIPT", None),
     ],
 )
-def test_a_command_that_would_lose_requests_gets_a_warning(method, command, remedy, caplog):
-    outcome(Mesh, method, job=Job(command=command.split()))
-    warnings = [message for message in caplog.messages if "request" in message]
-    assert len(warnings) == (remedy is not None)
-    assert all(remedy in warning for warning in warnings)
+def test_a_command_that_would_lose_requests_is_refused(method, command, remedy):
+    result = outcome(Mesh, method, job=Job(command=command.split()))
+    assert isinstance(result, str) == (remedy is not None)
+    assert remedy is None or remedy in result

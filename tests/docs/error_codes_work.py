@@ -473,8 +473,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Services": {
         "bad-service": (
-            "The name or specification of a service or served model is invalid, or the program of "
-            "an update would erase the service's state.",
+            "The name or specification of a service or served model is invalid, its command "
+            "would lose requests, or the program of an update would erase the service's state.",
             "See the message for details.",
         ),
         "service-exists": (

@@ -8,6 +8,7 @@ from dataclasses import replace
 import msgspec
 
 from meshd.base.names import some_names
+from meshd.base.service_arguments import check_command
 from meshd.core import ServiceEnded, ServiceRequested, ServiceWanted
 from meshd.core.answers import RequestResult
 from meshd.core.operator_requests import AskService, StartService, StartStanding, StopService
@@ -91,7 +92,11 @@ def admit_turn(context: RequestContext, spec: bytes, every_s: float) -> tuple[Jo
     """Check the encoded job and the interval of a service, and return the job with warnings."""
     if fault := interval_fault(every_s):
         raise InputError("bad-service", fault)
-    return admit_service(context, decode_spec(spec))
+    job = decode_spec(spec)
+    if job.kind == "command" and not job.image:  # Only a client can read an image's entrypoint.
+        for shard in job.shards[:1]:
+            check_command(shard.command)
+    return admit_service(context, job)
 
 
 def ask(context: RequestContext, request: AskService) -> Procedure[RequestResult]:

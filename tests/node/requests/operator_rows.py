@@ -23,7 +23,7 @@ from meshd.daemon.node_names import NodeNames
 from meshd.node.requests import services, standing
 from meshd.routing.directory import Directory
 from protocols.errors import ProtocolError
-from protocols.jobspec import Limits, OutputsOf, PlacementSpec
+from protocols.jobspec import Limits, OutputsOf, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import SECOND
 from tests.node.requests.job_calls import spec_of, submit
@@ -166,6 +166,11 @@ async def service_on_a_full_disk(mesh):
 @row("bad-service", "not a valid service name")
 async def service_with_a_bad_name(mesh):
     return await serve(mesh, "X")
+
+
+@row("bad-service", "add a word for $0")
+async def service_whose_shell_would_swallow_a_request(mesh):
+    return await serve(mesh, shards=(ShardSpec(command=("sh", "-c", "cat")),))
 
 
 @row("bad-service", "at least 0.1 s")
