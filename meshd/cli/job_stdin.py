@@ -1,4 +1,4 @@
-"""Standard input of `meshd job run`: reads it for `--stdin`, or says that it is not read."""
+"""Standard input for commands on nodes: reads it, or says that it is not read."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 import select
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from meshd.host.adapters.scratch_folder import scratch_folder
@@ -19,15 +19,22 @@ STDIN_NAME = "standard input"
 """The name under which `meshd job show` lists an input that came from `--stdin`."""
 
 
+def is_stdin_redirected() -> bool:
+    """Return whether standard input is a pipe, a socket or a file."""
+    try:
+        mode = os.fstat(0).st_mode
+    except OSError:  # Standard input may be closed.
+        return False
+    return stat.S_ISFIFO(mode) or stat.S_ISREG(mode) or stat.S_ISSOCK(mode)
+
+
 def note_unread_stdin() -> None:
-    """Say on stderr that standard input is not sent, if it is a pipe, a socket or a file.
+    """Say on stderr that standard input is not sent, if it is redirected.
 
     Nothing is read, so that a `while read` loop around the command keeps its lines.
     """
-    with suppress(OSError):  # Standard input may be closed.
-        mode = os.fstat(0).st_mode
-        if stat.S_ISFIFO(mode) or stat.S_ISREG(mode) or stat.S_ISSOCK(mode):
-            print_status("meshd: standard input is not sent to the command; --stdin sends it")
+    if is_stdin_redirected():
+        print_status("meshd: standard input is not sent to the command; --stdin sends it")
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from typing import Annotated
 
 import typer
@@ -19,11 +20,13 @@ from meshd.cli.job_options import (
     program_keys,
 )
 from meshd.cli.job_run import follow_job
+from meshd.cli.job_stdin import is_stdin_redirected, spooled_stdin
 from meshd.cli.output import Home, Json
 from meshd.cli.resident import Name
 from meshd.client.connection import Client
 from meshd.client.resident_exec import build_exec
 from meshd.host.adapters.terminal import working
+from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
 
 Node = Annotated[
@@ -46,7 +49,8 @@ def exec(
 
     The command finds the folder in $MESHD_FOLDER, and gets neither the program's files nor its
     variables. It is a job, so it waits for the node's next contact. It also runs while the program
-    fails or is stopped, on a drained node, and on a full disk. Ctrl-C cancels it.
+    fails or is stopped, on a drained node, and on a full disk. Ctrl-C cancels it. As with ssh,
+    input from a pipe or a file is passed on, so add </dev/null inside a `while read` loop.
 
     Example: meshd resident exec fire --on s-1-1 -- sh -c 'du -a $MESHD_FOLDER'
     """
@@ -54,13 +58,19 @@ def exec(
         raise InputError("usage", "give a command after a double dash")
     keys = program_keys(command, None, file)
     client = Client(home)
-    with naming_options(keys):
+    with naming_options(keys), ExitStack() as spool:
+        stdin = None
+        if is_stdin_redirected():
+            client.get("/v1/id")  # Fail before any input is consumed.
+            with working("reading standard input, which </dev/null would leave empty"):
+                stdin = Content.of(spool.enter_context(spooled_stdin()))
         with working("reading the command's files"):
             job = build_exec(
                 name,
                 command,
                 node,
                 files=keys["files"],
+                stdin=stdin,
                 output_mb=None if output_size is None else parse_mebibytes(output_size),
                 deadline_s=parse_seconds(deadline),
             )

@@ -12,6 +12,7 @@ from meshd.client.connection import Client
 from meshd.client.text_arguments import checks_text
 from meshd.client.upload import submit_job
 from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.schema import Job, Placement
 from protocols.bounds import PUSHED_BYTES_MAX, WORK_S_MAX
@@ -20,6 +21,8 @@ from protocols.errors import InputError
 EXEC_DEADLINE_S = 86_400.0
 """Default time within which a command must reach its node, run, and return its output."""
 
+STDIN_FILE = "meshd-stdin"
+"""Name of the file that carries standard input, since a job beside a program takes no inputs."""
 
 _log = logging.getLogger("meshd")
 
@@ -38,6 +41,7 @@ class ExecCalls:
         on: str,
         files: Iterable[str | Path] = (),
         folder: str | Path | None = None,
+        stdin: bytes | str = b"",
         output_mb: int | None = None,
         deadline_s: float = EXEC_DEADLINE_S,
         warn: Callable[[str], None] = _log.warning,
@@ -53,6 +57,7 @@ class ExecCalls:
             on: Name or id of the node.
             files: Files or folders to put into the command's working directory.
             folder: The folder that those paths are relative to; the working directory by default.
+            stdin: The command's standard input, which is empty by default.
             output_mb: Limit on the command's output in mebibytes, by default 16.
             deadline_s: Time within which the output must have arrived, by default one day.
             warn: Receives each warning. By default they go to the "meshd" logger.
@@ -70,6 +75,7 @@ class ExecCalls:
             on,
             files=files,
             folder=folder,
+            stdin=Content.of(stdin.encode() if isinstance(stdin, str) else bytes(stdin)),
             output_mb=output_mb,
             deadline_s=deadline_s,
         )
@@ -86,6 +92,7 @@ def build_exec(
     *,
     files: Iterable[str | Path] = (),
     folder: str | Path | None = None,
+    stdin: Content | None = None,
     output_mb: int | None = None,
     deadline_s: float = EXEC_DEADLINE_S,
 ) -> BuiltJob:
@@ -113,6 +120,10 @@ def build_exec(
         limits["wall_s"] = min(deadline_s, WORK_S_MAX)
     title = f"exec {name}"[:128]
     built = build(check_job(ParsedDocument(document), Path(folder or Path.cwd()), "the job", title))
+    if stdin is not None and stdin.size:
+        built.spec["files"].append({"path": STDIN_FILE, "cid": built.blobs.add(stdin)})
+        (shard,) = built.spec["shards"]
+        shard["command"] = ["sh", "-c", f'exec "$@" <{STDIN_FILE}', "sh", *shard["command"]]
     built.spec.update(beside=name, live_output=True)
     if built.blobs.blobs and built.blobs.size <= PUSHED_BYTES_MAX:
         built.spec["inline_blobs"] = [bytes(content) for content in built.blobs.blobs.values()]

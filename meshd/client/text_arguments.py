@@ -14,7 +14,10 @@ from protocols.errors import InputError
 
 T = TypeVar("T")
 
-_DATA = ("self", "body", "content", "state", "frames", "initializer", "initargs", "metrics", "warn")
+_DATA = (
+    *("self", "body", "content", "state", "stdin", "frames"),
+    *("initializer", "initargs", "metrics", "warn"),
+)
 """The parameters that take binary data or arbitrary objects."""
 
 _JOB_KEYS = ("entrypoint", "env", "files", "image")

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from meshd.client import Mesh
-from tests.cli.conftest import WITHIN_S, meshd, up
+from tests.cli.conftest import MESHD, WITHIN_S, meshd, up
 from tests.patience import until
 
 pytestmark = [pytest.mark.long, pytest.mark.linux("mounts a tmpfs")]
@@ -109,3 +109,22 @@ def test_an_origin_completes_no_command_whose_output_it_has_only_in_memory(homes
     ended = sat.wait(job)
     assert ended["status"] == "failed"
     assert "no room for its output" in ended["message"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [8, 3 << 20])
+def test_piped_input_reaches_the_command_unchanged(tmp_path, size: int) -> None:
+    data = os.urandom(size)
+    up(tmp_path, "--name", "sat", "--allow-command")
+    try:
+        sat = Mesh(tmp_path)
+        sat.start_resident("fire", ["sleep", "600"], on="sat", healthy_after_s=0.1)
+        until(lambda: sat.resident("fire")["status"] == "running", WITHIN_S)
+        words = ["resident", "exec", "fire", "--home", str(tmp_path), "--on", "sat", "--", "cat"]
+        run = subprocess.run([*MESHD, *words], input=data, capture_output=True, check=True)
+        assert run.stdout == data
+        job = sat.exec_resident("fire", ["cat"], on="sat", stdin=data)
+        sat.wait(job)
+        assert sat.result(job) == [data]
+    finally:
+        meshd("down", home=tmp_path)
