@@ -41,6 +41,7 @@ WRITERS = {
     "meshd service state": Writer("keeper --home {home} -o", ".txt", b"42"),
     "meshd model infer": Writer("digits --input x.npy --home {home} -o", ".npz", b"PK"),
     "meshd operator sign": Writer("{id} --operator acme -o", ".cert", b"meshd certificate"),
+    "meshd operator adopt": Writer("{id} --operator acme -o", ".toml", b"# Copy this file"),
     "meshd starlink terminals": Writer("--url {url} --client-id id -o", ".csv", b"name"),
     "meshd export": Writer(f"ion {SKY} --for 10s -o", ".ionrc", b"#"),
     "meshd topology": Writer(f"{SKY} --for 10s -o", ".plan", b"meshd"),
