@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 import pytest
@@ -69,6 +70,10 @@ class Homes:
     def __getitem__(self, name: str) -> Path:
         return self.folder / name
 
+    def shared(self) -> Path:
+        """Return a new folder that the jobs of the linked daemons can read and change."""
+        return Path(mkdtemp(dir=self.folder / "shared"))
+
     def address(self, name: str) -> str:
         return str(self.facts[name]["addresses"][0])
 
@@ -96,11 +101,12 @@ def start_in_new_process(home: Path) -> Any:
 @pytest.fixture(scope="session")
 def daemons(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
     folder = tmp_path_factory.mktemp("homes")
+    (folder / "shared").mkdir()
     facts = {}
     try:
         facts["dave"] = start_in_new_process(folder / "dave")
         for name, flags in FLAGS.items():
-            facts[name] = up(folder / name, "--name", name, *flags)
+            facts[name] = up(folder / name, "--name", name, f"--share={folder}/shared:rw", *flags)
         yield Homes(folder, facts)
     finally:
         for name in facts:

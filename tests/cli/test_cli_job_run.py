@@ -39,11 +39,10 @@ def test_an_option_of_the_program_is_not_taken_for_stdin(mesh: Homes) -> None:
     assert run.code == 2 and "meshd job run -- grep" in run.err
 
 
-def test_a_failed_sweep_prints_its_good_points_and_can_be_retried(
-    mesh: Homes, tmp_path: Path
-) -> None:
+def test_a_failed_sweep_prints_its_good_points_and_can_be_retried(mesh: Homes) -> None:
+    folder = mesh.shared()
     script = (
-        f"cd {tmp_path}; echo {{shard}} >> runs; echo point {{shard}}; "
+        f"cd {folder}; echo {{shard}} >> runs; echo point {{shard}}; "
         "[ {shard} != 0 -o -e fixed ] || { printf 'Trace\\n  back\\n' >&2; exit 1; }"
     )
     options = ("--home", str(mesh["bob"]), "--id", "sweep", "--keep-going", "--retries", "0")
@@ -51,10 +50,10 @@ def test_a_failed_sweep_prints_its_good_points_and_can_be_retried(
     assert (run.code, run.out) == (6, "point 1\npoint 2\n")
     assert "after 1 attempt, the command ended with exit code 1; its output is above" in run.err
     assert run.err.count("Trace") == 1 and "Trace\n  back\n" in run.err and "--partial" in run.err
-    (tmp_path / "fixed").touch()
+    (folder / "fixed").touch()
     assert meshd("job", "retry", "swee", home=mesh["bob"]).code == 0
     assert meshd("job", "result", "swee", home=mesh["bob"]).out == "point 0\npoint 1\npoint 2\n"
-    assert (tmp_path / "runs").read_text().split()[-1:] == ["0"]
+    assert (folder / "runs").read_text().split()[-1:] == ["0"]
     jobs = meshd("job", "ls", "--json", home=mesh["bob"]).json
     assert [(job["status"], job["attempt"]) for job in jobs if "sweep" in job["job"]] == [
         ("completed", 2)
@@ -78,7 +77,7 @@ def test_a_whole_folder_arrives_and_each_shard_names_its_input(mesh: Homes, tmp_
 def test_streamed_output_that_is_not_the_result_is_replaced_or_fails(
     mesh: Homes, tmp_path: Path, is_file: bool
 ) -> None:
-    seen = tmp_path / "seen"
+    seen = mesh.shared() / "seen"
     script = f"echo draft; until [ -e {seen} ]; do sleep 0.05; done; echo final > out/result"
     command = [*MESHD, "job", "run", "--home", str(mesh["bob"]), "--", "sh", "-c", script]
     path = tmp_path / "output"

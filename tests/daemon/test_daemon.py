@@ -83,7 +83,7 @@ async def test_a_slow_route_query_times_out(
     """The timed-out query's thread must end, so that the next query can be answered."""
     sky = {"constellation": "iridium", "stations": ("London", "Sydney")}
     a = await group.up("a", Config(name="a", city="London", **sky))  # type: ignore[arg-type]
-    monkeypatch.setattr(predictions, "QUERY_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(predictions, "QUERY_TIMEOUT_S", 0.05)
     with pytest.raises(MeshError, match="shorter timeline") as refused:
         await a.api.routes.route(CITIES, RouteQuery(timeline="6h"))
     assert refused.value.code == "time-out"

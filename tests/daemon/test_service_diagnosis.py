@@ -40,7 +40,7 @@ def turn(*command: str, **placement: Any) -> dict[str, Any]:
 async def test_a_service_whose_turns_fail_is_not_waited_for(group: DaemonGroup) -> None:
     daemon = await group.up("a", Config(name="a", allow_command=True))
     services = daemon.api.services
-    await services.start(StartServiceRequest("bad", turn("sh", "-c", "exit 3"), 1.0))
+    await services.start(StartServiceRequest("bad", turn("sh", "-c", "exit 3", "sh"), 1.0))
     await until(lambda: find_service(daemon.context, "bad").failures > 1)
     with pytest.raises(MeshError, match="bad does not answer: its last turn") as refused:
         await services.ask("bad", AskServiceRequest("x", 60.0))
@@ -52,7 +52,7 @@ async def test_a_request_that_fails_a_turn_does_not_stop_the_service(group: Daem
     """The next turn does not get the same request again."""
     daemon = await group.up("a", Config(name="a", allow_command=True))
     services = daemon.api.services
-    picky = turn("sh", "-c", 'test "$0" != bad && echo "$0"')
+    picky = turn("sh", "-c", 'test "${1-sh}" != bad && echo "${1-sh}"', "sh")
     await services.start(StartServiceRequest("picky", picky, 600.0))
     await until(lambda: find_service(daemon.context, "picky").row.turn == 1)
     with pytest.raises(MeshError, match="picky failed on this request") as refused:

@@ -175,7 +175,8 @@ _REQUESTS = {
     ),
     "read manage infer work narrowed": ("GET /v1/models/{model}",),
     "grant": ("libp2p Submit", "libp2p Chunk"),
-    "read manage work grant narrowed": ("libp2p Status", "libp2p Result", "libp2p Get"),
+    "read manage work grant narrowed": ("libp2p Status", "libp2p Result"),
+    "read manage work grant narrowed another-user": ("libp2p Get",),
     " ".join(CALLERS): ("libp2p Join",),
 }
 
