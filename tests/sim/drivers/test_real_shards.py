@@ -227,7 +227,7 @@ def test_a_first_state_above_the_output_limit_causes_a_warning(
     mesh: Simulation, guardians: int
 ) -> None:
     client = mesh.client("a")
-    job = Job(command=["sh", "-c", "cat"], limits=Limits(output_mb=1))
+    job = Job(command=["sh", "-c", "cat", "sh"], limits=Limits(output_mb=1))
     for name, excess in (("full", 0), ("over", 1)):
         state = bytes(2**20 + excess)
         started = client.start_service(name, job, every_s=100, guardians=guardians, state=state)
