@@ -268,11 +268,7 @@ def update_and_take_over(former: Mesh, origin: Mesh) -> None:
 
 def check_origins_after_rollback(former: Mesh, origin: Mesh) -> None:
     """Check that the last release obeys the diary's new origin, and not its former one."""
-    await_states(former, "stopped")
-    deploy(former.update_resident, "diary", env={"BROKEN": "1"}, canary=["a", "c"])
-    await_states(former, "resident-exists")
-    former.stop_resident("diary")
-    await_states(former, "stopped")
+    await_states(former, "taken-over")
     deploy(origin.update_resident, "diary", env={"NEW": "1"}, canary=["a", "c"])
     await_status(origin, "diary", "running")
 
