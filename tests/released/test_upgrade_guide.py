@@ -276,6 +276,7 @@ def check_origins_after_rollback(former: Mesh, origin: Mesh) -> None:
 def check_origins_after_second_upgrade(former: Mesh, origin: Mesh) -> None:
     """Check that the history has outlasted the rollback, and that `rm` deletes nothing of it."""
     assert versions_of(origin) == [1, 2, 3]
+    former.stop_resident("diary")
     former.remove_resident("diary")
     until(lambda: not former.residents(), WITHIN_S)
     origin.revert_resident("diary", 2, canary=["a", "c"], secrets={"KEY": "k" * 9})
