@@ -41,7 +41,7 @@ class ExecCalls:
         on: str,
         files: Iterable[str | Path] = (),
         folder: str | Path | None = None,
-        stdin: bytes | str = b"",
+        stdin: bytes = b"",
         output_mb: int | None = None,
         deadline_s: float = EXEC_DEADLINE_S,
         warn: Callable[[str], None] = _log.warning,
@@ -75,7 +75,7 @@ class ExecCalls:
             on,
             files=files,
             folder=folder,
-            stdin=Content.of(stdin.encode() if isinstance(stdin, str) else bytes(stdin)),
+            stdin=Content.of(bytes(stdin)),
             output_mb=output_mb,
             deadline_s=deadline_s,
         )
