@@ -74,8 +74,7 @@ class ClosedHome:
         is_chosen = self._has_chosen(self._config.trust)
         adoption = read_adoption(self._home / ADOPTED)
         files = self._config.trust if is_chosen else (str(self._automatic_file(adoption)),)
-        has_certificate = self._config.certificate or self._certificate.exists()
-        policy = read_trust(files, self._certificate if has_certificate else None)
+        policy = read_trust(files, self._certificate if self._has_certificate else None)
         if not is_chosen:
             self._save_setting(files)
         elif not policy.open and not (self._home / OWN_OPERATOR).exists():
@@ -110,6 +109,11 @@ class ClosedHome:
         return self._allow(known) if known else self._trust_own_operator()
 
     @property
+    def _has_certificate(self) -> bool:
+        """Whether the settings name a certificate file, or the home has the default one."""
+        return bool(self._config.certificate) or self._certificate.exists()
+
+    @property
     def _has_run(self) -> bool:
         """Whether a daemon has used the home. Every release creates this folder as it starts."""
         return (self._home / "blobs").is_dir()
@@ -135,7 +139,7 @@ class ClosedHome:
         return path
 
     def _own_certificate(self) -> Certificate | None:
-        if self._config.certificate or self._certificate.exists():
+        if self._has_certificate:
             return decode_certificate(read_certificate(self._certificate))
         return None
 
