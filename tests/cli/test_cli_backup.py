@@ -216,7 +216,7 @@ def test_a_declared_rollback_is_neither_saved_nor_repeated(tmp_path: Path) -> No
 def test_a_program_from_after_the_backup_finds_its_folder_without_a_store(tmp_path: Path) -> None:
     home, backup, seen = (tmp_path / name for name in ("a", "backup", "seen"))
     script = f"printf x >>$MESHD_FOLDER/data; cp $MESHD_FOLDER/data {seen}; exec sleep 1000"
-    up(home, "--name", "a", "--allow-command")
+    up(home, "--name", "a", "--allow-command", "--share", f"{tmp_path}:rw")
     run(home, "backup", backup)
     run(home, "resident run fire --on a -- sh -c", script)
     patience.until(seen.exists, WITHIN_S)
