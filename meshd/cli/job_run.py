@@ -91,8 +91,8 @@ PartialInputs = Annotated[
     bool,
     typer.Option(
         "--partial",
-        help="Run on the files that are left, with a warning, if some that --published would "
-        "match are removed or lost.",
+        help="Run on the files that --published matches now, with a warning, even if some are "
+        "known to be missing or to repeat others.",
     ),
 ]
 

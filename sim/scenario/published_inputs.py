@@ -1,6 +1,6 @@
 """Finds the inputs of a simulated job with `published`, and checks them as a real client does.
 
-The simulated user sees the files and the jobs of every running node at once.
+The simulated user sees the files of every node, and the jobs of every running one, at once.
 """
 
 from __future__ import annotations
@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from meshd.base.names import some_names
 from meshd.network.files.names import matches
 from meshd.network.files.outputs import OutputSet, input_label
 from meshd.network.files.pattern_check import MatchedFile, check_pattern, jobs_of
+from meshd.network.files.published import FILE_ROW
 from meshd.node.output_survey import NodeFiles, OutputSurvey, job_evidence, known_files
 from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import SHARDS_MAX
@@ -35,7 +35,7 @@ class PatternInputs(NamedTuple):
 
 
 def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> PatternInputs:
-    """Return a shard for each file that matches a job's pattern on a running node, sorted by name.
+    """Return a shard for each file that matches a job's pattern, sorted by name.
 
     Copies of a file on several nodes count once. A job without a pattern gets no shards.
 
@@ -72,8 +72,6 @@ def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> Pa
         raise NotFound("no-such-files", f"no published file matches {pattern!r}")
     if len(files) > SHARDS_MAX:
         raise ScenarioError(f"more than {SHARDS_MAX:,} files match {pattern!r}: narrow the pattern")
-    if down := [host.name for host in hosts if host.node is None]:
-        warnings.append(f"the job leaves out any files of nodes that are down: {some_names(down)}")
     return PatternInputs(
         [ShardSpec(Cid(f.cid), held_by=NodeId(f.node), input_bytes=f.size) for f in files],
         tuple(input_label(file.node_name, file.name, file.source) for file in files),
@@ -82,17 +80,18 @@ def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> Pa
 
 
 def _lists(hosts: Collection[Host], source: str, now: Instant) -> dict[NodeId, NodeFiles]:
-    """Return the files of each running node, and the source's last list of each that is gone."""
+    """Return the files of each node. Those of a node that is down stand for its last list."""
     home = next(host for host in hosts if host.name == source)
     known = known_files(home.node, home.id, now) if home.node else {}
     lists = {}
     for host in hosts:
         if host.node is not None:
             lists[host.id] = NodeFiles(host.node.files.view(), _ALWAYS, False)
-        elif home.node is not None and home.node.router.directory.is_gone(host.id):
-            lists[host.id] = known.get(host.id, NodeFiles((), 0, True))
-        else:
-            lists[host.id] = NodeFiles((), 0, False)
+            continue
+        is_gone = home.node is not None and home.node.router.directory.is_gone(host.id)
+        stored = tuple(file for _, file in FILE_ROW.read(host.disk.rows.items()))
+        last = known.get(host.id) if is_gone or not stored else None
+        lists[host.id] = last if last and last.as_of else NodeFiles(stored, 0, is_gone)
     return lists
 
 

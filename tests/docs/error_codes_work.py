@@ -209,8 +209,13 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "See the shard's message, and [the answers of rules](placement-rules.md#answers).",
         ),
         "no-agreement": (
-            "Redundant runs of a verified shard produced different outputs.",
-            "Set `tolerance`, or make the program deterministic.",
+            "Redundant runs of a verified shard produced different outputs, or files in `out/`.",
+            "Set `tolerance`, or make the program deterministic. Write logs to standard error.",
+        ),
+        "upstream-missing": (
+            "A shard cannot get the files that earlier stages left in `out/`.",
+            "Rename anything called `upstream-out` in the job's image. If the files did not "
+            "arrive, check the disk of their node, and use `meshd job retry`.",
         ),
         "cannot-join": (
             "The outputs cannot be joined into one file.",
@@ -384,8 +389,20 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Nothing. If the shard runs again, that run publishes its own.",
         ),
         "outputs-missing": (
-            "A pattern names a completed job, of whose outputs some have been removed.",
-            "`meshd job retry` makes them again, and `--partial` takes those that are left.",
+            "A pattern matches only a part of a job's outputs, because that job has not completed "
+            "or some were removed.",
+            "`--outputs-of` waits for a job, and `meshd job retry` makes outputs again. "
+            "`--partial` takes those that are there.",
+        ),
+        "outputs-mixed": (
+            "A pattern matches several runs over the same inputs, or files in a job's folder that "
+            "the job has not made.",
+            "Use `--outputs-of`, or remove the others. `--partial` takes all of them.",
+        ),
+        "list-missing": (
+            "A node has published files, but its first list of them has not arrived yet.",
+            "Submit the job after the next contact, or name the nodes to search with "
+            "`--published-on`. `--partial` leaves that node out.",
         ),
         "file-expired": (
             "A node's retention has removed a published file.",

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import NamedTuple
 
 from meshd.base.names import some_names
@@ -18,9 +18,9 @@ from meshd.network.files.outputs import OutputSet, PublishedOutput, parse_output
 from protocols.errors import MeshError
 
 NAMED_MAX = 5
-"""Maximum number of jobs that get a warning of one kind each. Any others share one warning."""
+"""Maximum number of jobs that get a sentence of one kind each. Any others share one."""
 
-_PARTIAL = "--partial (the key `partial`) takes the files that are left"
+PARTIAL_REMEDY = "--partial (the key `partial`) takes the files that are there"
 """The last remedy that each refusal offers."""
 
 _ABSENCES = {
@@ -71,11 +71,12 @@ def check_pattern(
         listed: Every copy of every matching file, including those on nodes that are gone.
         jobs: The outputs of each job that has made some of these files.
         nodes: The ids of the nodes to which the job limits the search, if it does.
-        partial: Whether missing files cause a warning instead of a refusal.
+        partial: Whether missing or doubled files cause a warning instead of a refusal.
 
     Raises:
-        MeshError: "holder-gone" if a file that the job needs is only on nodes that are gone, or
-            "outputs-missing" if the pattern names a completed job that lacks some outputs.
+        MeshError: "holder-gone" if a file that the job needs is only on nodes that are gone,
+            "outputs-missing" if the pattern matches only a part of a job's outputs, or
+            "outputs-mixed" if it matches several runs, or files that their job has not made.
     """
     pattern = pattern.rstrip("/")
     matched = _once_each(listed)
@@ -86,23 +87,26 @@ def check_pattern(
     remade = _remade(jobs, missing, taken)
     missing = {job: [o for o in lacks if o.name not in remade] for job, lacks in missing.items()}
     needed = [file for file in gone if file.name not in remade]
+    jobs = sorted(jobs, key=lambda job: (-job.submitted_at_ns, job.job))
+    faults = {
+        "holder-gone": [*_gone_holders(pattern, needed)],
+        "outputs-missing": [*_incomplete_jobs(pattern, jobs, missing)],
+        "outputs-mixed": [
+            *_repeated_runs(pattern, jobs, taken),
+            *_unlisted_files(pattern, files, jobs),
+            *_intruders(pattern, files),
+        ],
+    }
     if not partial:
         _refuse_lost(needed, missing, jobs)
-        if len(jobs) == 1:
-            _refuse_removed(pattern, jobs[0], missing[jobs[0].job])
-    warnings = []
-    if needed:
-        names = some_names(sorted({file.node_name for file in needed}))
-        absences = sorted({"have left" if file.has_left else "are gone" for file in needed})
-        message = f"files that match {pattern!r} are on nodes that {' or '.join(absences)}: {names}"
-        if not files or (nodes and not partial):
-            raise MeshError("holder-gone", message)
-        warnings.append(f"{message}; the job leaves them out")
+    if needed and not files:
+        raise MeshError("holder-gone", faults["holder-gone"][0])
+    for code, messages in faults.items():
+        if messages and not partial:
+            raise MeshError(code, f"{'; '.join(messages)}; {PARTIAL_REMEDY}")
+    warnings = [*chain(*faults.values()), *_unchecked_jobs(pattern, jobs)]
     if remade:
         warnings.append(_describe_remade(remade, gone))
-    warnings += _job_warnings(pattern, jobs, missing, taken)
-    warnings += _unlisted_warnings(pattern, files, jobs)
-    warnings += _intruder_warnings(pattern, files)
     sources = {output.name: output.source for job in jobs for output in job.outputs}
     return [file._replace(source=sources.get(file.name, "")) for file in files], warnings
 
@@ -157,7 +161,7 @@ def _equivalents(job: OutputSet, output: PublishedOutput) -> Iterator[tuple[str 
         yield prefix, output.role, "node", output.input_node
 
 
-# --- refusals -------------------------------------------------------------------------------------
+# --- files that are missing or doubled ------------------------------------------------------------
 
 
 def _refuse_lost(
@@ -181,46 +185,31 @@ def _refuse_lost(
         if job.job in jobs_of([name]) and job.submitted_at_ns:
             advice = "start that node, or run the job that made it again, or give up all its "
             advice += f"outputs with `meshd job rm {job.job} --outputs`"
-    raise MeshError("holder-gone", f"{message}; {advice}; {_PARTIAL}")
+    raise MeshError("holder-gone", f"{message}; {advice}; {PARTIAL_REMEDY}")
 
 
-def _refuse_removed(pattern: str, job: OutputSet, missing: list[PublishedOutput]) -> None:
-    removed = [output.name for output in missing if output.state == "removed"]
-    if job.status != "completed" or not removed:
-        return
-    # A pattern names a job if it would not match the same output of a job with another id.
-    if not matches(pattern, removed[0].replace(f"/{job.job}/shard-", "/\0/shard-")):
-        message = f"{pattern!r} would match outputs of {job.job} that a retention, damage or a "
-        message += f"user has removed: {some_names(removed, 3)}"
-        advice = f"`meshd job retry {job.job}` makes them again"
-        raise MeshError("outputs-missing", f"{message}; {advice}, and {_PARTIAL}")
+def _gone_holders(pattern: str, needed: list[MatchedFile]) -> Iterator[str]:
+    if needed:
+        names = some_names(sorted({file.node_name for file in needed}))
+        absences = sorted({"have left" if file.has_left else "are gone" for file in needed})
+        yield f"files that match {pattern!r} are on nodes that {' or '.join(absences)}: {names}"
 
 
-# --- warnings -------------------------------------------------------------------------------------
-
-
-def _describe_remade(remade: dict[str, str], gone: list[MatchedFile]) -> str:
-    names = some_names(sorted({file.node_name for file in gone if file.name in remade}))
-    return (
-        f"outputs of {some_names(jobs_of(remade))} were lost with {names or 'their node'}; "
-        f"the job takes those that {some_names(sorted({*remade.values()}))} made again"
-    )
-
-
-def _job_warnings(
-    pattern: str,
-    jobs: Sequence[OutputSet],
-    missing: dict[str, list[PublishedOutput]],
-    taken: set[str],
+def _incomplete_jobs(
+    pattern: str, jobs: Sequence[OutputSet], missing: dict[str, list[PublishedOutput]]
 ) -> Iterator[str]:
-    """Warn of jobs that are incomplete, repeat another, or cannot be checked, newest first."""
-    jobs = sorted(jobs, key=lambda job: (-job.submitted_at_ns, job.job))
+    """Describe the jobs of which the pattern matches only a part, in the order of `jobs`."""
     start = f"{pattern!r} matches outputs of"
     gaps = [(job.job, gap) for job in jobs if (gap := _describe_gap(job, missing[job.job]))]
     for name, gap in gaps[:NAMED_MAX]:
         yield f"{start} {name}, {gap}"
     if others := [name for name, _ in gaps[NAMED_MAX:]]:
         yield f"{start} further jobs that are incomplete: {some_names(others)}"
+
+
+def _repeated_runs(pattern: str, jobs: Sequence[OutputSet], taken: set[str]) -> Iterator[str]:
+    """Describe the jobs that repeat earlier ones. `jobs` is newest first."""
+    start = f"{pattern!r} matches outputs of"
     repeats = _repeats(jobs, taken)
     for name, earlier in repeats[:NAMED_MAX]:
         yield (
@@ -229,28 +218,17 @@ def _job_warnings(
         )
     if others := [name for name, _ in repeats[NAMED_MAX:]]:
         yield f"{start} further jobs that repeat earlier ones: {some_names(others)}"
-    if unread := [job.job for job in jobs if job.unread or not job.shards]:
-        yield (
-            f"{start} jobs whose listings cannot be reached from this node, so some may be missing "
-            f"or come from repeated runs: {some_names(unread)}"
-        )
-    unrecorded = [job.job for job in jobs if job.outputs and not job.outputs[0].role]
-    if unrecorded and len(jobs) > 1:
-        yield (
-            f"{start} jobs whose inputs this node does not know, so some may come from repeated "
-            f"runs: {some_names(unrecorded)}"
-        )
 
 
-def _unlisted_warnings(
+def _unlisted_files(
     pattern: str, files: Sequence[MatchedFile], jobs: Sequence[OutputSet]
 ) -> Iterator[str]:
-    """Warn of files in a job's folder that its listings lack, or have with other content.
+    """Describe the files in a job's folder that its listings lack, or have with other content.
 
     A shard's earlier run leaves such files on a node that has not discarded them, or cannot.
     """
     listed = {(output.name, output.cid) for job in jobs for output in job.outputs}
-    # A job with undelivered shards has a warning already, and may be publishing right now.
+    # A job with undelivered shards is incomplete anyway, and may be publishing right now.
     whole = {job.job: job for job in jobs if job.shards and not job.undelivered}
     unlisted = []
     for file in files if whole else ():
@@ -265,8 +243,8 @@ def _unlisted_warnings(
         )
 
 
-def _intruder_warnings(pattern: str, files: Sequence[MatchedFile]) -> Iterator[str]:
-    """Warn of files that others have published inside the folder of a job's matching outputs.
+def _intruders(pattern: str, files: Sequence[MatchedFile]) -> Iterator[str]:
+    """Describe the files that others have published in the folder of a job's matching outputs.
 
     A daemon allows that if it has not heard of the job, or runs release 0.6.0 or earlier.
     """
@@ -299,7 +277,11 @@ def _describe_gap(job: OutputSet, missing: list[PublishedOutput]) -> str:
         counts = Counter(_ABSENCES[output.state] for output in missing)
         causes = ", ".join(f"{count:,} {cause}" for cause, count in counts.items())
         parts.append(f"lacks {len(missing):,} of its {len(job.outputs):,} files ({causes})")
-    return f"which {', and '.join(parts)}" if parts else ""
+    if not parts:
+        return ""
+    is_coming = job.status == "running" or any(each.state == "unknown" for each in missing)
+    remedy = "--outputs-of {} waits for" if is_coming else "`meshd job retry {}` makes"
+    return f"which {', and '.join(parts)}; {remedy.format(job.job)} the rest"
 
 
 def _repeats(jobs: Sequence[OutputSet], taken: set[str]) -> list[tuple[str, list[str]]]:
@@ -313,3 +295,30 @@ def _repeats(jobs: Sequence[OutputSet], taken: set[str]) -> list[tuple[str, list
                 if (other := newest.setdefault(shard_role, job.job)) != job.job:
                     earlier[other][job.job] = None
     return [(job, list(others)) for job, others in earlier.items()]
+
+
+# --- warnings -------------------------------------------------------------------------------------
+
+
+def _unchecked_jobs(pattern: str, jobs: Sequence[OutputSet]) -> Iterator[str]:
+    """Warn of the jobs about which this node knows too little to check them."""
+    start = f"{pattern!r} matches outputs of"
+    if unread := [job.job for job in jobs if job.unread or not job.shards]:
+        yield (
+            f"{start} jobs whose listings cannot be reached from this node, so some may be missing "
+            f"or come from repeated runs: {some_names(unread)}"
+        )
+    unrecorded = [job.job for job in jobs if job.outputs and not job.outputs[0].role]
+    if unrecorded and len(jobs) > 1:
+        yield (
+            f"{start} jobs whose inputs this node does not know, so some may come from repeated "
+            f"runs: {some_names(unrecorded)}"
+        )
+
+
+def _describe_remade(remade: dict[str, str], gone: list[MatchedFile]) -> str:
+    names = some_names(sorted({file.node_name for file in gone if file.name in remade}))
+    return (
+        f"outputs of {some_names(jobs_of(remade))} were lost with {names or 'their node'}; "
+        f"the job takes those that {some_names(sorted({*remade.values()}))} made again"
+    )

@@ -146,7 +146,7 @@ class Submit(PlacedAction, frozen=True, kw_only=True, tag="submit"):
     only).
     """
     partial: bool | UnsetType = UNSET
-    """Whether the job runs although outputs that `published` would match are removed or lost."""
+    """Whether the job runs although files that `published` matches are missing or doubled."""
     outputs_of: Annotated[str, Meta(min_length=1, max_length=128)] | UnsetType = UNSET
     """The id or name of a job with `publish` to wait for. The first stage has one shard for each of
     its outputs, which `published` narrows.

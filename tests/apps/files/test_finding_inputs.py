@@ -13,30 +13,50 @@ from protocols.errors import MeshError
 AS_OF = "2026-01-01T00:00:00.000Z"
 
 
-def find(*nodes: str, gone: str = "", nearby_only: bool = False) -> tuple[list[str], list[str]]:
+def fake_clock() -> SimpleNamespace:
+    slept: list[float] = []
+    return SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
+
+
+def find(*nodes: str, gone="", unlisted="", nearby_only=False, partial=False):
     """Look up a file that the nodes a and b both have, and return the holders and the warnings."""
     answer = {
         "files": [{"name": "x", "cid": "", "bytes": 1, "node": n, "node_name": n} for n in "ab"],
-        "nodes": [{"node": node, "gone": node in gone, "as_of": AS_OF} for node in "ab"],
+        "nodes": [
+            *({"node": node, "gone": node in gone, "as_of": AS_OF} for node in "ab"),
+            *({"node": node, "name": node, "gone": False, "as_of": None} for node in unlisted),
+        ],
         "nearby_only": nearby_only,
         "warnings": ["a list is old"],
     }
-    finder = held_file_finder(SimpleNamespace(get=lambda path: answer, machine=ClientMachine()))
-    files, warnings = finder("x", nodes, False)
+    finder = held_file_finder(SimpleNamespace(get=lambda path: answer, machine=fake_clock()))
+    files, warnings = finder("x", nodes, partial)
     return [file.node for file in files], warnings
 
 
-def test_the_files_of_a_node_that_is_gone_are_left_out_with_a_warning():
-    holders, (left_out, old) = find(gone="a")
-    assert holders == ["b"] and "gone: a; the job leaves them out" in left_out
-    assert old == "a list is old"
+def test_a_list_that_is_merely_old_needs_no_option():
+    assert find() == (["a", "b"], ["a list is old"])
 
 
-@pytest.mark.parametrize(("nodes", "gone"), [("", "ab"), ("ab", "a")])
-def test_a_job_is_refused_if_all_holders_or_a_named_one_are_gone(nodes, gone):
+def test_a_partial_job_leaves_out_the_files_of_a_node_that_is_gone():
+    holders, (left_out, _) = find(gone="a", partial=True)
+    assert holders == ["b"] and left_out.endswith("are gone: a")
+
+
+@pytest.mark.parametrize(
+    ("nodes", "gone", "partial"), [("", "ab", True), ("ab", "a", False), ("", "a", False)]
+)
+def test_a_job_is_refused_if_a_holder_is_gone(nodes, gone, partial):
     with pytest.raises(MeshError) as refusal:
-        find(*nodes, gone=gone)
+        find(*nodes, gone=gone, partial=partial)
     assert refusal.value.code == "holder-gone"
+
+
+def test_only_a_partial_job_runs_before_the_first_list_of_a_node_has_arrived():
+    with pytest.raises(MeshError, match="c may have files that match 'x'") as refusal:
+        find(unlisted="c")
+    assert refusal.value.code == "list-missing"
+    assert find(unlisted="c", partial=True)[0] == ["a", "b"]
 
 
 def test_a_job_in_a_lattice_must_name_the_nodes_to_search():
@@ -46,16 +66,15 @@ def test_a_job_in_a_lattice_must_name_the_nodes_to_search():
 
 def find_during_gossip(known_s: float, listed_s: float) -> list[str]:
     """Look up a file of node c, whose presence and list arrive at these times of a fake clock."""
-    slept: list[float] = []
-    clock = SimpleNamespace(monotonic=lambda: sum(slept), sleep=slept.append)
+    clock = fake_clock()
 
     def get(path):
-        is_listed = sum(slept) >= listed_s
+        is_listed = clock.monotonic() >= listed_s
         file = {"name": "x", "cid": "", "bytes": 1, "node": "c", "node_name": "c"}
         node = {"node": "c", "gone": False, "as_of": AS_OF if is_listed else None}
         return {
             "files": [file] if is_listed else [],
-            "nodes": [node] if sum(slept) >= known_s else [],
+            "nodes": [node] if clock.monotonic() >= known_s else [],
             "nearby_only": False,
             "warnings": [],
         }

@@ -35,18 +35,26 @@ def job(name: str, *states: str, role: str = "r", **keys: object) -> OutputSet:
     )
 
 
-def warnings(*jobs: OutputSet, pattern: str = "p", nodes: tuple[str, ...] = ()) -> list[str]:
+def warnings(*jobs: OutputSet, pattern: str = "p", nodes=(), partial=False) -> list[str]:
     present = (each for one in jobs for each in one.outputs if each.state == "present")
     listed = [MatchedFile(each.name, each.cid, 1, each.maker, each.maker, 1) for each in present]
-    return check_pattern(pattern, listed, jobs, nodes)[1]
+    return check_pattern(pattern, listed, jobs, nodes, partial=partial)[1]
 
 
 @pytest.mark.parametrize("status", ["failed", "running", "cancelled"])
-def test_a_job_that_has_not_completed_is_named_with_the_number_of_missing_shards(status):
-    (warning,) = warnings(
-        job("j", "present", status=status, shards=3, undelivered=2), pattern="p/j"
-    )
+def test_a_part_of_a_job_that_has_not_completed_is_taken_only_on_request(status):
+    maker = job("j", "present", status=status, shards=3, undelivered=2)
+    (warning,) = warnings(maker, pattern="p/j", partial=True)
     assert "of j, which" in warning and f"{status}, with 2 of 3 shards missing" in warning
+    assert ("--outputs-of j waits" if status == "running" else "meshd job retry j") in warning
+    with pytest.raises(MeshError) as refusal:
+        warnings(maker, pattern="p/j")
+    assert refusal.value.code == "outputs-missing" and warning in refusal.value.message
+
+
+def test_an_output_whose_list_has_not_arrived_is_not_left_out():
+    with pytest.raises(MeshError, match="--outputs-of j waits for the rest"):
+        warnings(job("j", "present", "unknown"))
 
 
 def test_jobs_that_cannot_be_checked_are_named():
@@ -69,7 +77,7 @@ def test_a_thousand_faulty_jobs_give_a_few_short_warnings():
     jobs = (
         job(f"j{n}", "present", "removed", role=f"{n // 2}.", has_inputs=True) for n in range(1_000)
     )
-    found = warnings(*jobs)
+    found = warnings(*jobs, partial=True)
     assert len(found) == 2 * (NAMED_MAX + 1) and max(map(len, found)) < 200
     assert found[NAMED_MAX].endswith("and 985 more")
 
@@ -92,8 +100,9 @@ def test_a_file_from_another_run_of_a_shard_is_not_taken_in_silence(name):
         MatchedFile("p/j/shard-0000.out", "c", 1, "n0", "n0", 2),
         MatchedFile(name, "earlier", 1, "n1", "n1", 1),
     ]
-    (warning,) = check_pattern("p", listed, [job("j", "present")])[1]
-    assert f"another run of a shard: n1:{name}" in warning
+    with pytest.raises(MeshError, match=f"another run of a shard: n1:{name}") as refusal:
+        check_pattern("p", listed, [job("j", "present")])
+    assert refusal.value.code == "outputs-mixed"
 
 
 @pytest.mark.parametrize("is_known", [True, False])

@@ -39,6 +39,13 @@ def warnings(world: World, pattern: str, **keys: object) -> str:
     return "\n".join(world.job(run(world, pattern, "a", **keys)).row.warnings or ())
 
 
+def refusal(world: World, pattern: str, code: str) -> str:
+    with pytest.raises(MeshError) as raised:
+        run(world, pattern, "a")
+    assert raised.value.code == code
+    return raised.value.message
+
+
 def remove_first(world: World) -> str:
     name = min(own(world, "b"))
     world.inject(world.host("b"), FileRemoved(name))
@@ -52,7 +59,7 @@ def reboot(world: World, name: str) -> None:
     world.run_for(SECOND)
 
 
-def test_a_pattern_warns_of_what_others_have_published_in_a_jobs_folder(world, monkeypatch):
+def test_a_pattern_is_refused_for_what_others_have_published_in_a_jobs_folder(world, monkeypatch):
     folder = f"tiles/{run(world, 'raw/one', publish='tiles')}"
     assert not warnings(world, folder)
     assert world.recorder.jobs[run(world, "raw/two", publish=folder)].refusal[1] == "bad-job"
@@ -61,8 +68,8 @@ def test_a_pattern_warns_of_what_others_have_published_in_a_jobs_folder(world, m
     other = run(world, "raw/two", publish=folder)
     publish(world, "c", f"{folder}/extra")
     world.run_for(SECOND)
-    warning = warnings(world, folder)
-    assert f"b:{folder}/{other}/shard-0000" in warning and f"c:{folder}/extra" in warning
+    message = refusal(world, folder, "outputs-mixed")
+    assert f"b:{folder}/{other}/shard-0000" in message and f"c:{folder}/extra" in message
 
 
 def test_only_runs_over_the_same_names_are_a_mixture_in_any_stage_of_a_chain(world):
@@ -74,18 +81,26 @@ def test_only_runs_over_the_same_names_are_a_mixture_in_any_stage_of_a_chain(wor
     assert source_name(world.job(first).row, 0) == "raw/one"
     assert not warnings(world, "tiles/**")
     again = chain("raw/one")
-    assert f"{again} and, before it, {first}; " in warnings(world, "tiles/**")
+    assert f"{again} and, before it, {first}; " in refusal(world, "tiles/**", "outputs-mixed")
 
 
-def test_a_removed_output_refuses_a_pattern_only_if_that_names_its_job_and_would_match_it(world):
+def test_a_node_that_is_down_is_awaited_and_its_files_are_refused_once_it_is_gone(world):
+    publish(world, "c", "raw/three")
+    world.run_for(SECOND)
+    world.kill("c")
+    assert len(world.job(run(world, "raw")).row.spec.shards) == 3
+    world.run_for(60 * SECOND)
+    assert "are gone: c" in refusal(world, "raw", "holder-gone")
+    assert len(world.job(run(world, "raw", partial=True)).row.spec.shards) == 2
+
+
+def test_a_removed_output_refuses_a_pattern_only_if_that_would_match_it(world):
     job = run(world, "raw", publish="p")
-    name = remove_first(world)
-    with pytest.raises(MeshError, match=name) as refusal:
-        run(world, f"p/{job}/**")
-    assert refusal.value.code == "outputs-missing"
+    remove_first(world)
     lack = f"{job}, which lacks 1 of its 2 files (1 removed)"
+    assert lack in refusal(world, f"p/{job}/**", "outputs-missing")
+    assert lack in refusal(world, "p/**", "outputs-missing")
     assert lack in warnings(world, f"p/{job}/**", partial=True)
-    assert lack in warnings(world, "p/**")
     assert not warnings(world, f"p/{job}/shard-0001*")
 
 
@@ -99,18 +114,21 @@ def test_a_lost_output_blocks_its_prefix_until_a_later_job_has_made_it_again(wor
     run(world, "raw", "c", publish="p")  # This one has other inputs.
     with pytest.raises(MeshError, match="is only on b, which is gone"):
         run(world, "p")
-    assert "gone: b; the job leaves them out" in warnings(world, "p", partial=True)
+    assert "are gone: b" in warnings(world, "p", partial=True)
     world.inject(world.host("c"), FileRemoved("raw/one"))
     publish(world, "a", "raw/one", b"corrected")
     world.run_for(SECOND)
     again = run(world, "raw/one", "c", publish="p")
-    assert f"{lost} were lost with b; the job takes those that {again}" in warnings(world, "p")
+    assert f"{lost} were lost with b; the job takes those that {again}" in warnings(
+        world, "p", partial=True
+    )
+    assert "lost" not in refusal(world, "p", "outputs-mixed")
 
 
 def test_warnings_survive_a_restart_and_a_retry(world):
     run(world, "raw", publish="p")
     remove_first(world)
-    job = run(world, "p", estimate_s=100.0)
+    job = run(world, "p", estimate_s=100.0, partial=True)
     stored = world.job(job).row.warnings
     world.inject(world.host("a"), JobCancelled(job))
     world.run_for(SECOND)
