@@ -154,9 +154,7 @@ def test_passed_files_do_not_count_against_the_scratch_limit(home: Path, tmp_pat
 
 
 @pytest.mark.parametrize("own", ["upstream-out", "upstream-out/list"])
-def test_a_job_keeps_its_own_file_of_that_name_and_is_warned(
-    home: Path, tmp_path: Path, own: str, caplog
-):
+def test_a_file_that_would_hide_those_of_earlier_stages_is_refused(home, tmp_path, own):
     (tmp_path / own).parent.mkdir(exist_ok=True)
     (tmp_path / own).write_text("own\n")
     (tmp_path / "job.toml").write_text(
@@ -164,13 +162,8 @@ def test_a_job_keeps_its_own_file_of_that_name_and_is_warned(
         "[stages.read]\ncommand = ['grep', '-rh', '.', 'upstream-out']\nafter = ['make']\n"
         f"files = ['{own}']\n"
     )
-    name = own.replace("/", "-")
-    assert Mesh(home).run(tmp_path / "job.toml", name) == [b"own\n"]
-    assert "discarded, because the job has a file" in meshd("job", "logs", name, home=home).out
-    warning = "shard 1 ran without the files of earlier stages"
-    assert warning in caplog.text and warning in meshd("job", "watch", name, home=home).err
-    assert warning in meshd("job", "result", name, home=home).err
-    assert warning in meshd("job", "show", name, home=home).out
+    run = meshd("job", "submit", str(tmp_path / "job.toml"), home=home)
+    assert run.code and "would hide the folder upstream-out/" in run.err
 
 
 def test_the_outputs_of_a_removed_job_are_removed_only_by_force(home: Path) -> None:

@@ -12,7 +12,11 @@ import pytest
 from meshd.base.old_names import _table
 from tests.released.mixed_mesh import since
 
-DELETED = ("meshd.host.adapters.home_age", "meshd.host.workers.sandbox.namespace_cache")
+DELETED = (
+    "meshd.scheduler.jobs.coordinator.unpassed_files",
+    "meshd.host.adapters.home_age",
+    "meshd.host.workers.sandbox.namespace_cache",
+)
 """The modules that are gone without a successor. The manual has never named them."""
 
 

@@ -411,7 +411,7 @@ async def test_files_pass_from_one_command_to_the_next(node: ImageHarness, confi
     bare = await node.finish(
         image, "sh", "-c", "test ! -e upstream-out", passed_files=passed + damaged
     )
-    assert bare.code == "ok"
+    assert bare.code == "upstream-missing"
 
 
 # --- the options that Docker has too --------------------------------------------------------------

@@ -32,3 +32,10 @@ def test_a_full_disk_fails_the_run_instead_of_leaving_the_files_out(
     with pytest.raises(MeshError, match="files of earlier stages") as raised:
         folder.unpack_passed(shard, blobs, ())
     assert raised.value.code == "disk-full"
+
+
+def test_a_run_fails_if_its_image_has_the_name_of_the_passed_files(tmp_path: Path) -> None:
+    shard = SimpleNamespace(passed_files=(("shard-0000", "archive"),))
+    with pytest.raises(MeshError, match="would hide the files") as raised:
+        RunFolder(tmp_path).unpack_passed(shard, None, {"upstream-out"})
+    assert raised.value.code == "upstream-missing"

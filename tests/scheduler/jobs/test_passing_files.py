@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.core import BlobStored, Persist
+from meshd.core.files import FILES_DISCARDED_NOTE
 from meshd.scheduler.jobs.coordinator import offers as offering
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.setback_table import PASSING_FAILURES_MAX
-from meshd.scheduler.jobs.states import JOB_ROW, decode_job_row
+from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of
@@ -23,6 +24,7 @@ from protocols.job import (
     Decline,
     Input,
     InputsReady,
+    LogOutput,
     PassedFiles,
     ResultStored,
     Traffic,
@@ -36,7 +38,6 @@ from tests.scheduler.jobs.coordinator_harness import (
     T0,
     A,
     B,
-    C,
     CoordinatorHarness,
     D,
     J,
@@ -53,7 +54,7 @@ FILES = cid_of(b"archive")
 def finish(harness: CoordinatorHarness, number: int, files: str = FILES, **changes: object):
     """Report a row as finished by its holder, and return the offers that follow at once."""
     row = harness.row(number)
-    report = replace(finished(number, row.epoch), out_files=(files,), **changes)
+    report = replace(finished(number, row.epoch), **{"out_files": (files,)} | changes)
     effects = harness.coordinator.on_message(row.holder, report, T0)
     return offers([*effects, *harness.coordinator.wake(T0)]), effects
 
@@ -87,71 +88,84 @@ def test_a_pipeline_shard_gets_the_archive_with_its_inputs():
     assert (ready.inputs, ready.passed) == ((Input(OUT, first),), (PassedFiles(0, 0, FILES),))
 
 
-@pytest.mark.parametrize(("made", "agreed"), [("aa", "a"), ("ab", None)])
-def test_a_verified_stage_passes_only_files_that_agree_and_needs_no_more_runs(made, agreed):
+def finish_copies(harness, files):
+    """Finish each copy of the first shard, as it is added, with other files and the same output."""
+    job = harness.coordinator.store.jobs[J]
+    for run, name in enumerate(files):
+        assert 0 not in job.outputs and not job.failure_code
+        number = job.copies[0][run]
+        if harness.row(number).holder is None:
+            harness.coordinator._grants.grant(job, number, D, T0, Lot(SECOND))
+        finish(harness, number, cid_of(name.encode()))
+    return job
+
+
+@pytest.mark.parametrize("made", ["aa", "aba"])
+def test_a_verified_stage_passes_only_files_that_agree(made):
+    harness = CoordinatorHarness()
+    harness.submit(shards=CHAIN, verify="dup")
+    assert finish_copies(harness, made).outputs[0] == (OUT, (cid_of(b"a"),))
+
+
+def test_a_verified_job_fails_if_the_files_for_its_next_stage_never_agree():
+    harness = CoordinatorHarness()
+    harness.submit(shards=CHAIN, verify="dup")
+    job = finish_copies(harness, map(str, range(rule_of("dup").most)))
+    assert job.failure_code == "no-agreement" and 0 not in job.outputs
+    assert "differ from run to run" in log_of(harness)
+
+
+def test_the_files_that_a_model_cannot_read_need_not_agree():
+    harness = CoordinatorHarness()
+    shards = (CHAIN[0], replace(CHAIN[1], stage=1))
+    harness.submit(shards=shards, stages=(StageSpec("two", "onnx", model=OUT),), verify="dup")
+    assert finish_copies(harness, "ab").outputs[0] == (OUT, None)
+
+
+def test_a_run_fails_if_an_earlier_leader_has_accepted_its_input_without_the_files():
     harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, verify="dup")
     job = harness.coordinator.store.jobs[J]
-    for run, name in enumerate(made):
-        assert 0 not in job.outputs
-        finish(harness, job.copies[0][run], cid_of(name.encode()))
-    assert job.outputs[0] == (OUT, agreed and (cid_of(agreed.encode()),))
-    assert ("differ from run to run" in log_of(harness)) == (agreed is None)
+    for number in job.copies[0]:
+        finish(harness, number, out_files=None)
+    finish(harness, 1)
+    assert (harness.row(1).failures, harness.row(1).code) == (1, "upstream-missing")
 
 
-def test_a_shard_gets_no_files_if_those_of_one_earlier_shard_are_disputed():
+def test_a_run_fails_if_its_worker_says_that_it_has_left_the_files_out():
     harness = CoordinatorHarness()
-    harness.submit(shards=(CHAIN[0], CHAIN[0], replace(CHAIN[1], takes=(0, 1))), verify="dup")
-    job = harness.coordinator.store.jobs[J]
-    for number, name in zip((*job.copies[0], *job.copies[1]), "aabc", strict=True):
-        if harness.row(number).holder is None:
-            node = D if number > 2 else C
-            harness.coordinator._grants.grant(job, number, node, T0, Lot(SECOND))
-        finish(harness, number, cid_of(name.encode()))
-    assert job.outputs == {0: (OUT, (cid_of(b"a"),)), 1: (OUT, None)}
-    assert offering.passed_files(job, 2) is None
+    harness.submit(shards=CHAIN)
+    finish(harness, 0)
+    row = harness.row(1)
+    note = LogOutput(J, 1, row.epoch, f"{FILES_DISCARDED_NOTE}they cannot be unpacked]\n")
+    harness.coordinator.on_message(row.holder, note, T0)
+    assert (harness.row(1).failures, harness.row(1).code) == (1, "upstream-missing")
 
 
 def fail_to_fetch_files(harness, code):
-    """Have the second shard of a chain fail nine times, and return its next offer."""
+    """Have the second shard of a chain fail nine times, and return the offers that follow."""
     job = harness.coordinator.store.jobs[J]
     for number in (0, 1, 1, 1) * 3:
-        assert "discarded" not in log_of(harness)
         if harness.row(number).holder is None:
             harness.coordinator._grants.grant(job, number, B, T0, Lot(SECOND))
         failure = {"code": code, "message": f"blob {FILES}", "output": None} if number else {}
         again, _ = finish(harness, number, **failure)
-    ((_, offer),) = again or offers(harness.coordinator.wake(T0 + 2 * SECOND))
-    return offer
+    return [offer for _, offer in again or offers(harness.coordinator.wake(T0 + 2 * SECOND))]
 
 
 def test_files_that_time_out_are_made_again_and_never_left_out():
     harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, retries=0)
-    assert fail_to_fetch_files(harness, "fetch-timeout").shard == 0
-    assert "discarded" not in log_of(harness) and harness.row(1).failures == 0
+    assert [offer.shard for offer in fail_to_fetch_files(harness, "fetch-timeout")] == [0]
+    assert harness.row(1).failures == 0
 
 
-def test_a_shard_whose_files_stay_missing_runs_without_them_and_loses_no_retry():
-    code = "blob-missing"
-    harness = CoordinatorHarness()
-    harness.submit(shards=CHAIN, retries=0)
-    offer = fail_to_fetch_files(harness, code)
-    assert harness.row(0).epoch == 3
-    assert (offer.shard, offer.passed, harness.row(1).failures) == (1, None, 0)
-    assert f"discarded, because of {code}" in log_of(harness)
-    _, effects = finish(harness, 1)
-    stored = {e.key: e.value for e in effects if isinstance(e, Persist)}
-    (warning,) = decode_job_row(stored[JOB_ROW.prefix + J]).run_warnings.values()
-    assert "shard 1 ran without" in warning and "did not arrive" in warning
-
-
-def test_a_job_whose_files_have_arrived_has_no_warning():
+def test_a_shard_whose_files_stay_missing_fails_after_they_were_made_again_twice():
     harness = CoordinatorHarness()
     harness.submit(shards=CHAIN)
-    finish(harness, 0)
-    finish(harness, 1)
-    assert not harness.coordinator.find(J).row.run_warnings
+    assert not fail_to_fetch_files(harness, "blob-missing")
+    view = harness.coordinator.find(J)
+    assert (view.row.status, view.row.code, view.rows[0].epoch) == ("failed", "upstream-missing", 3)
 
 
 @pytest.mark.parametrize("message", [f"blob {FILES}", "its output"], ids=["files", "output"])
@@ -163,7 +177,7 @@ def test_a_shard_waits_for_room_and_keeps_its_passed_files(code, message):
     job = harness.coordinator.store.jobs[J]
     for _ in range(PASSING_FAILURES_MAX):
         finish(harness, 1, code=code, message=message, output=None)
-    assert offering.passed_files(job, 1) and "discarded" not in log_of(harness)
+    assert offering.passed_files(job, 1)
     assert (job.lack_of_room[1], harness.row(1).failures) == (code, 0)
 
 

@@ -3,8 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.coordinator import splitter, unpassed_files
+from meshd.scheduler.jobs.coordinator import splitter
+from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.replicated_rows import warning_row
 from meshd.scheduler.jobs.states import FILES_UNPASSED
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
@@ -32,11 +34,22 @@ def nodes_run_wasm(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(autouse=True)
-def first_run_of_shard_1_lacks_its_files(monkeypatch: pytest.MonkeyPatch) -> None:
+def shard_1_gets_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Store the warning that a leader of 0.10.0 gives if a shard has lacked its files."""
+    compare = Leases._compare
     once = iter([True])
-    monkeypatch.setattr(
-        unpassed_files, "has_unconfirmed_files", lambda _, shard: shard == 1 and next(once, False)
-    )
+
+    def warn_and_compare(self, job, number, now):
+        effects = []
+        if number == 1 and next(once, False):
+            job.warn(FILES_UNPASSED, "shard 1 ran without the files of earlier stages")
+            effects.append(self._store.keep_job(job))
+            replicator = self.setbacks._replicator
+            if replicator.is_replicated(job.name):
+                effects += replicator.propose(job.name, warning_row(job.row), now)
+        return [*effects, *compare(self, job, number, now)]
+
+    monkeypatch.setattr(Leases, "_compare", warn_and_compare)
 
 
 def test_a_warning_survives_a_takeover_before_the_first_result() -> None:

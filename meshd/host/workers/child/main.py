@@ -31,7 +31,6 @@ from meshd.host.workers.child.out_files import (
     names_in_work,
     pack_out_files,
     report_stray_files,
-    report_unpassed_files,
 )
 from meshd.host.workers.child.program_error import ProgramError
 from meshd.host.workers.child.run_folder import PASSED_FOLDER, RUN_FOLDER, RunFolder
@@ -266,7 +265,7 @@ class Worker:
             prepared |= assignment.confinement.image.provided_names()
             shared = (*assignment.confinement.read_only, *assignment.confinement.writable)
             prepared |= {os.fsdecode(path).split("/")[1] for path in shared}
-        obstacle = folder.unpack_passed(shard, blobs, prepared)
+        folder.unpack_passed(shard, blobs, prepared)
         if shard.passed_files:
             prepared.add(PASSED_FOLDER)
         files = FileWatch(shard, folder, output)
@@ -280,8 +279,6 @@ class Worker:
                 module = self._load_module(shard, blobs, assignment.compiled)
                 self._modules.run(module, shard, folder, output, files)
         finally:
-            if obstacle:
-                report_unpassed_files(folder, obstacle)
             files.finish()  # a limit takes precedence over the failure that it caused
         folder.out_archive.unlink(missing_ok=True)
         turn = TurnOutput(take_answers(folder)) if shard.is_turn else UNSET

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from pathlib import Path
 
-from meshd.core.files import FILES_DISCARDED_NOTE
 from meshd.host.adapters.folder_archive import ArchiveError, archive_pieces, list_entries, pack
 from meshd.host.workers.child.run_folder import RunFolder
 from protocols.bounds import BLOB_BYTES_MAX
@@ -44,12 +42,6 @@ def report_stray_files(folder: RunFolder, before: set[str]) -> None:
     listed = ", ".join(map(repr, stray[:_NAMES_LISTED_MAX]))
     more = f" and {len(stray) - _NAMES_LISTED_MAX:,} more" * (len(stray) > _NAMES_LISTED_MAX)
     _log(folder, f"[only files in out/ are returned, so these are discarded: {listed}{more}]\n")
-
-
-def report_unpassed_files(folder: RunFolder, reason: str) -> None:
-    """Say in a program's stderr why it has run without the files of earlier stages."""
-    with suppress(OSError):  # The program did not start, or the disk is full.
-        _log(folder, f"{FILES_DISCARDED_NOTE}{reason}]\n")
 
 
 def pack_out_files(folder: RunFolder) -> None:

@@ -15,6 +15,7 @@ from typing import Any, BinaryIO
 
 from meshd.base.log_text import decode_excerpt
 from meshd.core import RunShard
+from meshd.core.files import UPSTREAM_MISSING
 from meshd.host.adapters.file_copy import COPY_BYTES, append_file, append_reflink
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
 from meshd.host.workers.child.passing_errors import raise_if_passing
@@ -130,22 +131,20 @@ class RunFolder:
             if top not in RESERVED_NAMES or (top == "in" and shard.options.image):
                 _duplicate(file, self.work / path)
 
-    def unpack_passed(self, shard: RunShard, blobs: ShardBlobs, taken: Container[str]) -> str:
-        """Unpack all files of earlier shards or none, so that a program never sees only some.
+    def unpack_passed(self, shard: RunShard, blobs: ShardBlobs, taken: Container[str]) -> None:
+        """Unpack the files of earlier shards.
 
         Args:
             taken: The names that the job or its image has in the working directory.
 
-        Returns:
-            The reason why the files are left out, or "" if they are in place.
-
         Raises:
-            MeshError: "disk-full" if the disk has no room for the files.
+            MeshError: "disk-full" if the disk has no room for the files, or "upstream-missing".
         """
         if not shard.passed_files:
-            return ""
+            return
         if PASSED_FOLDER in taken or (self.work / "files" / PASSED_FOLDER).exists():
-            return f"the job has a file or folder named {PASSED_FOLDER!r}"
+            message = f"its own {PASSED_FOLDER!r} would hide the files of earlier stages: rename it"
+            raise MeshError(UPSTREAM_MISSING, message)
         try:
             for name, cid in shard.passed_files:
                 with blobs.open(cid) as source:
@@ -158,9 +157,8 @@ class RunFolder:
             if isinstance(cause, OSError) and cause.errno in (errno.ENOSPC, errno.EDQUOT):
                 message = f"no room for the files of earlier stages: {error.message}"
                 raise MeshError("disk-full", message) from error
-            shutil.rmtree(self.work / PASSED_FOLDER, ignore_errors=True)
-            return f"they cannot be unpacked: {error.message}"
-        return ""
+            message = f"the files of earlier stages cannot be unpacked: {error.message}"
+            raise MeshError(UPSTREAM_MISSING, message) from error
 
     def _unpack(self, archive: Path, *, is_command: bool) -> None:
         """Unpack an archive of the job's files into `files/` and, for a command, beside it too."""

@@ -12,10 +12,11 @@ from typing import assert_never
 from msgspec.structs import replace
 
 from meshd.core import Effect, ReportJob
+from meshd.core.files import FILES_DISCARDED_NOTE, UPSTREAM_MISSING
 from meshd.core.storage import DAMAGED
 from meshd.network.context import NodeContext
 from meshd.routing.blob_traffic import total_traffic
-from meshd.scheduler.jobs.coordinator import unpassed_files, verification
+from meshd.scheduler.jobs.coordinator import offers, verification
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.deliveries import Deliveries
 from meshd.scheduler.jobs.coordinator.held_inputs import HeldInputs
@@ -26,7 +27,6 @@ from meshd.scheduler.jobs.coordinator.setbacks import Damage, Setbacks
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.jobs.replicated_rows import warning_row
 from meshd.scheduler.jobs.states import IDLE, Phase, ShardRow
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
@@ -68,7 +68,6 @@ class Leases:
     ) -> None:
         self._loads = loads
         self._store = store
-        self._replicator = replicator
         self.held_inputs = inputs = HeldInputs(context)
         self.checkpoints = checkpoints = Checkpoints(
             context.me, store, replicator, context.holds, context.pace
@@ -97,12 +96,8 @@ class Leases:
             case Overdue(ran_ns=ran_ns):
                 job.on_running(shard, since=now - ran_ns - self._loads.trip_ns(source, now))
                 return []
-            case LogOutput(text=text):
-                failures = job.shards[shard].failures
-                job.log.add(now, shard, source, text, message.stdout_offset, failures)
-                warned = unpassed_files.check_log(self._store, job, shard, text)
-                warned += self._replicate_warning(job, now) if warned else []
-                return [*warned, ReportJob(job.name, "said", shard, source)]
+            case LogOutput():
+                return self._on_log(job, source, message, now)
             case CheckpointSaved():
                 return self.checkpoints.on_saved(job, source, message)
             case Finished():
@@ -157,6 +152,8 @@ class Leases:
             return self.setbacks.on_failed(
                 job, number, finished.code, finished.message, now, finished.wall_ns
             )
+        if not row.reused and offers.has_unconfirmed_files(job, number):
+            return self._fail_without_files(job, number, now)
         if row.reused and not _is_recalled_output(row, finished):
             return self.grants.reclaim(job, number, "hash-mismatch", now)
         row = row.to(
@@ -184,16 +181,15 @@ class Leases:
         """
         shard = job.shard_of(number)
         job.settle_output(shard)
-        if shard not in job.outputs and job.consumers[shard]:
-            _discard_disputed_files(job, shard, now)
+        consumers = job.consumers[shard]
+        is_undecided = consumers and shard not in job.outputs
+        if is_undecided and not any(offers.uses_files(job, each) for each in consumers):
+            _discard_disputed_files(job, shard)
         producer = job.producer_of(shard)
         is_plain = job.results == len(job.shards) and not job.reuse
-        effects: list[Effect] = []
         if producer is not None and not is_plain:
             self.reuse.record(job, producer)
-            if warned := unpassed_files.check_run(self._store, job, producer):
-                effects += [*warned, *self._replicate_warning(job, now)]
-        effects += self.deliveries.announce_result(job, number, now)
+        effects = self.deliveries.announce_result(job, number, now)
         if producer is None:
             return [*effects, *self._add_copy(job, shard, now)]
         if producer != number:
@@ -216,18 +212,26 @@ class Leases:
                     judged.add(row.holder)
                     self._loads.penalize(row.holder, now)
                 effects += self.grants.reclaim(job, other, "outvoted", now)
-        if job.consumers[shard]:
+        if consumers:
             job.place_by(now)  # The shards that consume this output may be ready now.
             rows = [i for i in job.copies[shard] if job.shards[i].phase is Phase.FINISHED]
             started = self.grants.start_gang(job, job.gangs.get(shard, ()), now)
             return [*(self._store.keep_shard(job, i) for i in rows), *effects, *started]
         return effects
 
-    def _replicate_warning(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """Propose a new warning at once, since a later leader may adopt the doubtful output."""
-        if not job.running or not self._replicator.is_replicated(job.name):
-            return []
-        return self._replicator.propose(job.name, warning_row(job.row), now)
+    def _on_log(self, job: ActiveJob, source: NodeId, log: LogOutput, now: Instant) -> list[Effect]:
+        row = job.shards[log.shard]
+        job.log.add(now, log.shard, source, log.text, log.stdout_offset, row.failures)
+        said = ReportJob(job.name, "said", log.shard, source)
+        is_leased = log.epoch == row.epoch and row.phase not in IDLE
+        if is_leased and job.spec_of(log.shard).takes and FILES_DISCARDED_NOTE in log.text:
+            return [said, *self._fail_without_files(job, log.shard, now)]
+        return [said]
+
+    def _fail_without_files(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
+        """Fail a run from which a worker or an earlier leader of 0.10.0 has withheld files."""
+        message = "it ran without the files of earlier stages"
+        return self.setbacks.on_failed(job, number, UPSTREAM_MISSING, message, now)
 
     def _add_copy(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
         """Schedule a tie-breaking copy of a shard if all copies have finished without agreeing.
@@ -238,6 +242,10 @@ class Leases:
         if any(job.shards[number].phase is not Phase.FINISHED for number in copies):
             return []
         if len(copies) >= job.voting_rule(shard).most or len(job.shards) >= SHARDS_MAX:
+            last = job.shards[copies[-1]]
+            if last.holder and all(job.shards[each].output == last.output for each in copies):
+                text = "[its files in out/ differ from run to run: keep logs out of that folder]\n"
+                job.log.add(now, shard, last.holder, text)
             if job.row.spec.keep_going:
                 return self.setbacks.give_up(
                     job, shard, "no-agreement", "its runs did not agree", now
@@ -256,11 +264,8 @@ def _is_recalled_output(row: ShardRow, finished: Finished) -> bool:
     return run is not None and (bool(run.folder) or made == (run.output, run.out_files))
 
 
-def _discard_disputed_files(job: ActiveJob, shard: int, now: Instant) -> None:
-    """Accept an intermediate output without its files if the nodes agree only on the output.
-
-    Files such as logs differ in every run, so further runs could only cost the job its deadline.
-    """
+def _discard_disputed_files(job: ActiveJob, shard: int) -> None:
+    """Accept an output without its files, which nobody reads, if the nodes agree on it alone."""
     rule = job.voting_rule(shard)
     numbers = [i for i in job.copies[shard] if job.shards[i].phase is Phase.FINISHED]
     bare = {number: replace(job.shards[number], out_files=None) for number in numbers}
@@ -269,7 +274,3 @@ def _discard_disputed_files(job: ActiveJob, shard: int, now: Instant) -> None:
     for number, row in bare.items():
         job.put(number, row)
     job.settle_output(shard)
-    accepted = job.result_of(shard)
-    assert accepted is not None and accepted.holder is not None
-    text = "[its files in out/ differ from run to run, so the next stage gets no files]\n"
-    job.log.add(now, shard, accepted.holder, text)

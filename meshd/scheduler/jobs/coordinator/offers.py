@@ -11,7 +11,6 @@ from meshd.core import BlobPushed, Effect
 from meshd.network.blobs.server import PUSHED_MAX
 from meshd.scheduler.jobs.attempts import shard_folder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
-from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
 from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.placement.estimates import claimed_ns
@@ -190,19 +189,13 @@ def consumed_inputs(job: ActiveJob, number: int) -> tuple[Input, ...]:
 def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
     """Return the archives of `out/` that a row gets with `consumed_inputs`, or None if none.
 
-    It gets all or none, because a program could take some of the files for all.
-
     Args:
         first: The position of the first consumed input among the inputs of the message.
     """
-    spec = job.row.spec
     own = job.spec_of(number)
-    if not own.takes or spec.work(own).kind == "onnx":  # A model reads no files.
+    if not own.takes or not uses_files(job, number):
         return None
     made = [(shard, row) for shard in own.takes if (row := job.result_of(shard)) is not None]
-    is_partial = has_unconfirmed_files(job, number)
-    if is_partial or Cause.FILES_DISCARDED in job.watches[number].setbacks.counts:
-        return None
     passed = {
         shard: PassedFiles(position, shard, row.out_files[0])
         for position, (shard, row) in enumerate(made, first)
@@ -212,11 +205,15 @@ def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
 
 
 def has_unconfirmed_files(job: ActiveJob, number: int) -> bool:
-    """Return whether a row takes an output on whose other files the voters have not agreed."""
-    spec = job.row.spec
-    taken = job.spec_of(number).takes if job.is_verified else ()
+    """Return whether a row needs files on which the voters have not agreed."""
+    taken = job.spec_of(number).takes if job.is_verified and uses_files(job, number) else ()
     unconfirmed = (i for i in taken if (row := job.result_of(i)) and row.out_files is None)
-    return any(spec.work(spec.shards[shard]).kind != "onnx" for shard in unconfirmed)
+    return any(uses_files(job, shard) for shard in unconfirmed)
+
+
+def uses_files(job: ActiveJob, number: int) -> bool:
+    """Return whether a row's program can read and leave files, which a model cannot."""
+    return job.row.spec.work(job.spec_of(number)).kind != "onnx"
 
 
 def digest_of_inputs(job: ActiveJob, number: int) -> bytes | None:

@@ -95,10 +95,7 @@ class Reuse:
             return False
         if may_lack_input_name(job.row, job.shard_of(number), job.shards[number]):
             return False
-        return not own.takes or (
-            watch.inputs == offers.digest_of_inputs(job, number)
-            and Cause.FILES_DISCARDED not in watch.setbacks.counts
-        )
+        return not own.takes or watch.inputs == offers.digest_of_inputs(job, number)
 
     def review(self, job: ActiveJob, state: ReuseState, now: Instant) -> list[Effect]:
         """Look up the shards that are due, in the order of their stages, and send the recalls."""
