@@ -26,7 +26,7 @@ DOCUMENT_BYTES_MAX = 8 << 20
 def parse_job_document(text: str, name: str) -> ParsedDocument:
     """Parse the text of a job file as JSON or TOML. `name` is the file's name.
 
-    A float in `env` becomes the text that was written, so that version 3.10 does not turn into 3.1.
+    A number in `env` becomes the text that was written, so that 3.10 and 2024_01 stay as they are.
 
     Raises:
         InputError: "bad-job-file" if the text is too long or has a syntax error.
@@ -42,29 +42,32 @@ def parse_job_document(text: str, name: str) -> ParsedDocument:
         written = _env_tables(data)
         for at, key in floats:
             tables[at][key] = written[at][key]
+    lines = text.split("\n")
+    for at, env in tables.items():
+        for key in [key for key in env if type(env[key]) is int and not is_json]:
+            line = lines[document.lines[dotted((*at, key))] - 1]
+            found = re.search(rf"""\b{re.escape(key)}["']?\s*=\s*([+-]?\d\w*)""", line)
+            if found and int(found[1], 0) == env[key]:
+                env[key] = found[1]
     return document
 
 
 def env_warnings(document: ParsedDocument, text: str) -> Iterator[str]:
     """Yield a warning for each variable of a job's text that may not mean what it seems to.
 
-    These are the keys of a job below an `[env]` header, and integers such as 2024_01 or 0x10. They
-    are no errors, because a program may really want that variable.
+    These are the keys of a job below an `[env]` header. They are no errors, because a program may
+    really want that variable.
     """
     lines = text.split("\n")
     for place, env in _env_tables(document.data).items():
         table = dotted(place)
         has_header = lines[document.lines[table] - 1].lstrip().startswith("[")
-        for key, value in env.items():
+        for key in env:
             line = document.lines[dotted((*place, key))]
             if has_header and (home := _home_of(key, place[:-1])):
                 problem = f"{key!r} is below [{table}], so it only sets an environment variable"
                 advice = f"move it {home}, or write env = {{ {key} = ... }} for the variable"
                 yield document.located(line, f"{problem}; {advice}")
-            written = re.search(rf"""\b{re.escape(key)}["']?\s*=\s*([\w+-]+)""", lines[line - 1])
-            if type(value) is int and written and written[1] != str(value):
-                message = f"the program sees {key}={value}; put {written[1]} in quotes to keep it"
-                yield document.located(line, message)
 
 
 def _home_of(key: str, stage: KeyPath) -> str:

@@ -12,7 +12,7 @@ from pathlib import Path
 from meshd.base.names import did_you_mean
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.named_files import collect_files, is_unicode
-from meshd.host.jobfiles.schema import WorkSpec
+from meshd.host.jobfiles.schema import Stage, WorkSpec
 
 _BESIDE_INPUTS = re.compile(r"in(/(?!([0-9]+|state)(/|\Z)).+)?", re.DOTALL)
 """Pattern of the folder `in` and of the paths in it that are neither an input nor a checkpoint."""
@@ -34,14 +34,16 @@ def program_faults(
         for text in texts:
             if not is_unicode(text):
                 yield key, f"{os.fsencode(text)!r} is not valid UTF-8; match it with a wildcard"
+    yield from _placeholder_faults(work)
     if not files:
         return
-    from meshd.host.workers.child.run_folder import RESERVED_NAMES
+    from meshd.host.workers.child.run_folder import PASSED_FOLDER, RESERVED_NAMES
 
     # In an image, sent files may lie beside the inputs, under names that meshd does not use.
     beside = work.image and (folder / "in").is_dir()
     hiding = [path for path in files if not beside or not _BESIDE_INPUTS.fullmatch(path)]
-    for name in RESERVED_NAMES:
+    has_upstream = isinstance(work, Stage) and work.after
+    for name in (*RESERVED_NAMES, PASSED_FOLDER) if has_upstream else RESERVED_NAMES:
         if any(path.partition("/")[0] == name for path in hiding):
             yield "files", f"{name!r} would hide the folder {name}/ that each shard has: rename it"
     name = _sent_name(work.arguments[0]) if work.command else ""
@@ -76,16 +78,27 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
         yield f"{name!r} is neither sent along nor on this machine, so the nodes must have it{hint}"
 
 
-def placeholder_warnings(work: WorkSpec) -> Iterator[str]:
-    """Yield a warning for each use of {shard} and the like that cannot do what it seems to."""
+def _placeholder_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
+    """Yield (key, message) for each use of {begin} and the like that gives shards wrong work."""
     text = "\n".join(work.arguments)
     if work.range is not None and not re.search(r"\{(begin|end)\}", text):
-        yield "'range' has no effect, because the command has neither {begin} nor {end}"
+        yield "range", "'range' has no effect, because the command has neither {begin} nor {end}"
     if work.range is None and "{begin}" in text and "{end}" in text:
-        yield "{begin} and {end} are not replaced, because there is no 'range'"
-    names = "shards?" if work.range is None else "shards?|begin|end"
-    if match := re.search(rf"\$(\{{(?:{names})\}})", text):
-        yield f"{match[0]} becomes $0, $1 and so on; for the number alone, write {match[1]}"
+        yield "command", "{begin} and {end} are not replaced, because there is no 'range'"
+    if match := re.search(rf"\$(\{{(?:{_placeholders(work)})\}})", text):
+        advice = f"for the number alone, write {match[1]}"
+        yield "command", f"{match[0]} would become $0, $1 and so on; {advice}"
+
+
+def _placeholders(work: WorkSpec) -> str:
+    """Return a pattern for the names that are replaced in a command."""
+    return "shards?" if work.range is None else "shards?|begin|end"
+
+
+def placeholder_warnings(work: WorkSpec) -> Iterator[str]:
+    """Yield a warning for each use of {shard} and the like that may not do what it seems to."""
+    text = "\n".join(work.arguments)
+    names = _placeholders(work)
     for name, value in work.env.items():
         if match := re.search(rf"\{{({names})\}}", str(value)):
             yield f"{match[0]} is replaced only in the command, not in the variable {name}"

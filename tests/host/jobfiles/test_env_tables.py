@@ -26,13 +26,17 @@ def test_a_float_keeps_its_digits(tmp_path, text):
     assert (work.env, work.estimate_s) == ({"V": "3.10", "RATE": "1e-3"}, 1.5)
 
 
+def test_an_integer_keeps_its_digits(tmp_path):
+    job = read(tmp_path, COMMAND + "env = { X_DAY = 7, DAY = 2024_01, MASK = 0x10 }").job
+    assert job.env == {"X_DAY": "7", "DAY": "2024_01", "MASK": "0x10"}
+
+
 @pytest.mark.parametrize(
     ("text", "words"),
     [
         (COMMAND + "[env]\nshards = 4", "line 3: 'shards' is below [env]"),
         (COMMAND + "[env]\nmemory_mb = 4", "move it into [limits]"),
         (f"[stages.a]\n{COMMAND}[stages.a.env]\nshards = 4", "move it into [stages.a]"),
-        (COMMAND + "env = { DAY = 2024_01 }", "sees DAY=202401; put 2024_01 in quotes"),
     ],
 )
 def test_a_doubtful_variable_has_a_warning(tmp_path, text, words):

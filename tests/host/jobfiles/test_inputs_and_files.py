@@ -93,9 +93,6 @@ def test_a_single_fixed_batch_is_not_computed_twice(tmp_path):
 @pytest.mark.parametrize(
     ("keys", "warning"),
     [
-        ({"command": ("sh", "-c", "echo ${shard}")}, "becomes $0"),
-        ({"command": ("true",), "range": (0, 9)}, "'range' has no effect"),
-        ({"command": ("seq", "{begin}", "{end}")}, "no 'range'"),
         ({"command": ("env",), "env": {"SEED": "{shard}"}}, "not in the variable SEED"),
         ({"command": ("sh", "-c", "cat texts/a|wc -l")}, "'texts/a' is in the job's folder"),
         ({"command": ("cat",), "inputs": ("texts",)}, "texts/.hidden"),
@@ -107,6 +104,20 @@ def test_what_would_be_ignored_gets_a_warning(tmp_path, keys, warning):
     (tmp_path / "texts" / ".hidden").touch()
     (line,) = parsed(tmp_path, **keys).warnings
     assert warning in line
+
+
+@pytest.mark.parametrize(
+    ("keys", "cause"),
+    [
+        ({"command": ("sh", "-c", "echo ${shard}")}, "would become $0"),
+        ({"command": ("true",), "range": (0, 9)}, "'range' has no effect"),
+        ({"command": ("seq", "{begin}", "{end}")}, "no 'range'"),
+    ],
+)
+def test_a_job_whose_shards_would_get_the_wrong_work_is_refused(tmp_path, keys, cause):
+    with pytest.raises(InputError) as refusal:
+        parsed(tmp_path, **keys)
+    assert cause in refusal.value.message
 
 
 def test_a_wildcard_that_reorders_the_inputs_of_a_stage_gets_a_warning(tmp_path):
