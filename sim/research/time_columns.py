@@ -58,7 +58,7 @@ class TimeColumns(NamedTuple):
         """Add the zone that the headings or titles of a row's table name.
 
         Returns:
-            The columns, and a note if times are converted or if their zone is not clear.
+            The columns, and a note if times are converted.
         """
         heading = zone_in_heading(
             " ".join(row.headings.get(n, "") for n in (self.time, *self.date))
@@ -69,13 +69,8 @@ class TimeColumns(NamedTuple):
             zone = title
         if not zone or is_utc(zone):
             return self, []
-        if rules_of(zone):
-            return self._replace(stated_zone=zone), [f"times without a zone are read in {zone}"]
-        note = (
-            f"the table gives its time zone as {zone!r}, which is not clear, so times without a "
-            "zone are read as UTC; write a zone such as UTC+02:00 or Europe/Oslo in its place"
-        )
-        return self, [] if self.zone else [note]
+        notes = [f"times without a zone are read in {zone}"] if rules_of(zone) else []
+        return self._replace(stated_zone=zone), notes
 
     def text_in(self, cells: Mapping[str, str]) -> str:
         """Return the time in a row as one text, which is the cell if it has no other parts.

@@ -8,6 +8,7 @@ import pytest
 
 from meshd.orbits.sky import parse_time
 from meshd.orbits.sky.formats.omm import parse_omm_csv
+from protocols.errors import InputError
 from sim.research.measured_tables import table_probes
 from sim.research.telemetry_tables import read_telemetry
 from sim.research.track_files import read_tracks
@@ -30,10 +31,24 @@ def test_round_trips_are_read_in_their_zone(head, column):
     assert probes[0].sent_at == NOON
 
 
-def test_a_track_in_an_unclear_zone_gets_a_warning(tmp_path, capsys):
+def test_a_track_in_an_unclear_zone_is_refused(tmp_path):
     (tmp_path / "t.csv").write_text(f"Times are local\ntime,lat,lon\n{ROWS}")
-    read_tracks(tmp_path / "t.csv")
-    assert "'local'" in capsys.readouterr().err
+    with pytest.raises(InputError, match="zone 'local' is not known"):
+        read_tracks(tmp_path / "t.csv")
+
+
+def test_round_trips_and_telemetry_in_an_unclear_zone_are_refused(tmp_path):
+    with pytest.raises((InputError, ValueError), match="zone 'IST' is not known"):
+        table_probes(f"time (IST),rtt_ms,other\n{ROWS}", None, Counter())
+    (tmp_path / "t.csv").write_text(f"time (IST),load_w,temp_c\n{ROWS}")
+    with pytest.raises(InputError, match="zone 'IST' is not known"):
+        read_telemetry(tmp_path / "t.csv", None, None)
+
+
+def test_times_with_their_own_offset_need_no_clear_zone(tmp_path):
+    rows = ROWS.replace(",30", "+02:00,30")
+    (tmp_path / "t.csv").write_text(f"Times are local\ntime,lat,lon\n{rows}")
+    assert read_tracks(tmp_path / "t.csv")[0].instants[0] == NOON
 
 
 def test_telemetry_has_no_gap_where_summer_time_begins(tmp_path):
@@ -43,10 +58,27 @@ def test_telemetry_has_no_gap_where_summer_time_begins(tmp_path):
     assert read_telemetry(tmp_path / "t.csv", None, None).seconds[-1] == 600
 
 
-def test_orbital_elements_stay_in_utc_with_a_warning():
-    catalog = parse_omm_csv(
-        "Epochs in UTC+2\nOBJECT_NAME,EPOCH,MEAN_MOTION,ECCENTRICITY,INCLINATION,RA_OF_ASC_NODE,"
-        "ARG_OF_PERICENTER,MEAN_ANOMALY\nA,2026-06-28T12:00:00,15,0.001,53,0,0,0\n"
+def element_table(title: str, epoch: str, column: str = "NOTE", cell: str = "") -> str:
+    return (
+        f"{title}\nOBJECT_NAME,EPOCH,MEAN_MOTION,ECCENTRICITY,INCLINATION,RA_OF_ASC_NODE,"
+        f"ARG_OF_PERICENTER,MEAN_ANOMALY,{column}\nA,2026-06-28T{epoch},15,0.001,53,0,0,0,{cell}\n"
     )
-    assert catalog.elements[0].epoch == NOON
-    assert "'UTC+2'" in catalog.cautions[0]
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        ("Epochs in UTC+2", "14:00:00"),
+        ("Times are in Asia/Tokyo", "21:00:00.000"),
+        ("Times are local", "12:00:00Z"),
+        ("Times are in Asia/Tokyo", "14:00:00", "Time zone", "Europe/Oslo"),
+        ("Times are in Asia/Tokyo", "12:00:00", "TIME_SYSTEM", "UTC"),
+    ],
+)
+def test_orbital_elements_are_read_in_their_zone(table):
+    assert parse_omm_csv(element_table(*table)).elements[0].epoch == NOON
+
+
+def test_orbital_elements_in_an_unclear_zone_are_refused():
+    with pytest.raises(InputError, match="zone 'local' is not known"):
+        parse_omm_csv(element_table("Times are local", "12:00:00"))

@@ -15,6 +15,7 @@ from typing import TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.base.intake.zones import utc_offset
 from meshd.base.units import parse_duration as parse_duration
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant
@@ -123,21 +124,29 @@ def parse_time(text: str, base: Instant | None = None) -> Instant:
     return _instant_of(match)
 
 
-def parse_ccsds_time(text: str) -> Instant:
+def parse_ccsds_time(text: str, zone: str = "") -> Instant:
     """Parse a timestamp from a data file, such as `2026-06-28T12:00:00.5` or `2026-179T12:00:00`.
 
-    The CCSDS 301.0 forms are accepted, and those that Python and ION write. A time without a zone
-    is read as UTC, because files state their time system separately. Digits beyond the nanosecond
-    are rounded.
+    The CCSDS 301.0 forms are accepted, and those that Python and ION write. Digits beyond the
+    nanosecond are rounded.
+
+    Args:
+        zone: The time zone of a time that states none itself. The default is UTC.
 
     Raises:
-        InputError: "bad-time" if the text is invalid or lacks seconds.
+        InputError: "bad-time" if the text is invalid or lacks seconds, or its zone is not clear.
     """
     match = _TIME.fullmatch(text.strip())
     if match is None or not match["second"]:
         advice = "write 2026-06-28T12:00:00.000 (a spreadsheet must keep times as text)"
         raise InputError("bad-time", f"not a CCSDS time: {text!r}; {advice}")
-    return _instant_of(match)
+    at = _instant_of(match)
+    if match["zone"] or not zone:
+        return at
+    try:
+        return parse_ccsds_time(match[0].rstrip() + utc_offset(zone, at // SECOND))
+    except ValueError as error:
+        raise InputError("bad-time", str(error)) from None
 
 
 def _instant_of(match: re.Match[str]) -> Instant:

@@ -15,7 +15,7 @@ from itertools import chain, islice
 from typing import Any, TypeAlias
 
 from meshd.base.intake.tables import read_table
-from meshd.base.intake.zones import is_utc, zone_in_remarks
+from meshd.base.intake.zones import ZONE_COLUMN, is_utc, zone_in_remarks
 from meshd.orbits.sky.elements import (
     Catalog,
     Elements,
@@ -59,6 +59,9 @@ _USED = (
     *(f"{prefix}{line}" for prefix in _TLE_KEYS for line in "012"),
 )
 """The keywords that are read from a message, and that must therefore have a single value."""
+
+_ZONE_KEY = "<ZONE>"
+"""The key under which a row of a table has the time zone of its epoch."""
 
 _KVN_LINE = re.compile(r"\s*([A-Z][A-Z0-9_]*)\s*=\s*(.*?)\s*(?:\[[^\]]*\]\s*)?", re.ASCII)
 """Pattern of a `KEYWORD = value [unit]` line; it captures the keyword and the value."""
@@ -106,19 +109,23 @@ def parse_omm_kvn(text: str, rules: int = SKY_RULES) -> Catalog:
 def parse_omm_csv(text: str, rules: int = SKY_RULES) -> Catalog:
     """Parse a CSV table with OMM keywords as its header into a catalogue, skipping invalid rows.
 
+    Epochs are in the time zone that a column or a title names, and by default in UTC.
+
     Raises:
         InputError: "bad-csv" for a malformed table, or "empty-catalog" if no row is usable.
     """
     key_columns = {"MEAN_MOTION", *(f"{prefix}1" for prefix in _TLE_KEYS)}
     rows = read_table(text, lambda header: not key_columns.isdisjoint(header))
     first = list(islice(rows, 1))
-    catalog = _catalog(((row.line, row.fault or row.cells) for row in chain(first, rows)), rules)
     zone = zone_in_remarks(line for row in first for line in row.remarks)
-    if not zone or is_utc(zone):
-        return catalog
-    # Converting the epochs would give this node other orbits than nodes of earlier releases.
-    warning = f"it names the time zone {zone!r}, but epochs without an offset are read as UTC"
-    return replace(catalog, cautions=(f"{warning}; convert them if they are not",))
+    column = next((n for row in first for n in row.header if re.fullmatch(ZONE_COLUMN, n)), "")
+
+    def fields_of(cells: dict[str, str]) -> dict[str, str]:
+        own = cells.get(column) or ("" if cells.get("TIME_SYSTEM") else zone)
+        return cells | {_ZONE_KEY: own} if own and not is_utc(own) else cells
+
+    rows = chain(first, rows)
+    return _catalog(((row.line, row.fault or fields_of(row.cells)) for row in rows), rules)
 
 
 def _catalog(messages: Iterable[Message], rules: int, place: str = "") -> Catalog:
@@ -310,7 +317,7 @@ def _epoch(fields: Mapping[str, Any]) -> int:
     text = fields.get("EPOCH")
     if text is None:
         raise InputError("bad-omm", "EPOCH is missing")
-    return parse_ccsds_time(str(text))
+    return parse_ccsds_time(str(text), str(fields.get(_ZONE_KEY, "")))
 
 
 def _number(fields: Mapping[str, Any], key: str, default: float | None = None) -> float:
