@@ -130,6 +130,8 @@ class RunRecord(RunResult, frozen=True, kw_only=True):
     """Hash of the scenario as it was run, including its mode, script and catalogue."""
     files_digest: str = ""
     """Hash of the scenario's script and catalogue only. Empty in runs from release 0.1.0."""
+    data_files: dict[str, str] | UnsetType = UNSET
+    """Hash of each other file that a sweep's run has read, by its path from the scenario."""
     outcome_bytes: int = 0
     """Size of the outcome file, used to detect a truncated copy. 0 in runs from release 0.1.0."""
     changes: tuple[Override, ...] = ()
@@ -163,6 +165,7 @@ class FinishedRun(NamedTuple):
     logs: Path | None = None
     """The folder that holds the logs of the real driver's daemons."""
     failed_tests: tuple[FailedTest, ...] = ()
+    data_files: dict[str, str] | None = None
 
     @property
     def record(self) -> RunRecord:
@@ -172,6 +175,7 @@ class FinishedRun(NamedTuple):
             **{field: getattr(self.result, field) for field in RunResult.__struct_fields__},
             digest=digest_of(self.document.scenario, self.result.mode, files),
             files_digest=files,
+            data_files=self.data_files or UNSET,
             changes=self.changes,
             command=command_of(self.document, self.changes, self.result.driver, self.result.seed),
             versions=versions(),

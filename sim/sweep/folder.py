@@ -16,7 +16,7 @@ import shutil
 import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import NamedTuple
 
 import msgspec
@@ -33,6 +33,7 @@ from sim.report.run_folder import (
     write_run,
 )
 from sim.scenario.schema import Scenario
+from sim.sweep.data_files import have_changed
 from sim.sweep.trial import Axis, Trial
 
 PLAN = "sweep.json"
@@ -180,22 +181,30 @@ def save_run(folder: Path, trial: Trial, run: FinishedRun) -> None:
     if is_finished(folder, trial):
         return
     try:
-        _set_aside(folder, trial)
+        _set_aside(folder, trial.folder)
         write_run(folder / trial.folder, run)
     except InputError:
         if not is_finished(folder, trial):
             raise
 
 
-def aside_of(folder: Path, trial: Trial) -> Path:
-    """Return a new, unique path inside `.set-aside` for a run of this trial."""
-    path = folder / SET_ASIDE / trial.folder
+def set_aside_outdated(folder: Path, scenario_folder: Path) -> None:
+    """Move every run whose data files have changed to `.set-aside`, whatever its seed."""
+    with locked(folder, SET_ASIDE, wait=True):
+        for path, record in find_runs(folder)[0]:
+            if have_changed(record.data_files or {}, scenario_folder):
+                _set_aside(folder, path.relative_to(folder))
+
+
+def aside_of(folder: Path, place: PurePath) -> Path:
+    """Return a new, unique path inside `.set-aside` for the run at some place in the folder."""
+    path = folder / SET_ASIDE / place
     return path.with_name(draft_of(path, "of").name[1:].replace(".of-", "-"))
 
 
-def _set_aside(folder: Path, trial: Trial) -> None:
-    if (path := folder / trial.folder).exists():
-        aside = aside_of(folder, trial)
+def _set_aside(folder: Path, place: PurePath) -> None:
+    if (path := folder / place).exists():
+        aside = aside_of(folder, place)
         try:
             aside.parent.mkdir(parents=True, exist_ok=True)
             path.rename(aside)

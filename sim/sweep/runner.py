@@ -26,6 +26,7 @@ from sim.sweep.folder import (
     clear_drafts,
     find_runs,
     locked,
+    set_aside_outdated,
 )
 from sim.sweep.summary import TABLE, SavedSweep, SweepSummary, read_sweep, summary_of, table_of
 from sim.sweep.trial import TRIALS_MAX, Axis, Trial
@@ -110,6 +111,7 @@ def run_sweep(sweep: Sweep, workers: Workers, report: ProgressCallback) -> list[
     trials = sweep.trials
     claim_folder(folder, sweep.plan)
     clear_drafts(folder)
+    set_aside_outdated(folder, trials[0].document.folder)
     missing = [trial for trial, record in zip(trials, records_of(sweep), strict=True) if not record]
     done = len(trials) - len(missing)
     failed = {}

@@ -48,6 +48,7 @@ from sim.scenario.modes import mode_of
 from sim.scenario.overrides import Override, with_overrides
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import roster_of
+from sim.sweep.data_files import DataFiles
 
 TRIALS_MAX = 100_000
 """Maximum number of runs in one sweep."""
@@ -108,6 +109,8 @@ class TrialResult(msgspec.Struct, frozen=True):
     code: str = ""
     message: str = ""
     captures: Path | None = None
+    data_files: dict[str, str] = {}
+    """The digests of the other files that the run has read."""
 
     def as_run(self, trial: Trial) -> FinishedRun | None:
         """Return the result as a run that can be saved, or None if there is no outcome."""
@@ -116,7 +119,9 @@ class TrialResult(msgspec.Struct, frozen=True):
         summarize = summarize_failed_run if self.code else summarize_run
         result = summarize(trial.document.scenario, self.outcome, self.wall_seconds)
         parts = (trial.document, trial.changes, result, self.outcome, self.chart)
-        return FinishedRun(*parts, files=trial.files, captures=self.captures)
+        return FinishedRun(
+            *parts, files=trial.files, captures=self.captures, data_files=self.data_files
+        )
 
 
 def trials_of(
@@ -199,7 +204,7 @@ def run_trial(trial: Trial, captures: Path | None = None) -> TrialResult:
     try:
         if trial.driver == "emulator":
             return _emulate(trial, captures)
-        with _unpacked(trial) as document, output_to_stderr():
+        with _unpacked(trial) as document, _observed(trial, document) as data, output_to_stderr():
             topology = prepare(document)
             run = partial(run_experiment, setting=topology, on_early_end=so_far.append)
             try:
@@ -210,11 +215,24 @@ def run_trial(trial: Trial, captures: Path | None = None) -> TrialResult:
                 failed = _failure(error)
                 message = failed.message.replace(f"{document.folder}/", "")
                 result = replace(failed, outcome=so_far[0], message=message)
-        result = replace(result, wall_seconds=time.perf_counter() - began)
+        wall_seconds = time.perf_counter() - began
+        result = replace(result, wall_seconds=wall_seconds, data_files=data.digests())
         assert result.outcome is not None
         return replace(result, chart=map_data_of(topology, document.scenario.start, result.outcome))
     except Exception as error:  # noqa: BLE001 - also a bug, or out of memory
         return _failure(error)
+
+
+@contextmanager
+def _observed(trial: Trial, unpacked: ScenarioFile) -> Iterator[DataFiles]:
+    """Yield a record of the files that a trial reads during the block."""
+    document = trial.document
+    script = document.scenario.script
+    original = (document.folder / script).parent if script else document.folder
+    sources = [data for name, data in trial.files.items() if name.endswith(".py")]
+    data_files = DataFiles(document.folder, unpacked.folder, original)
+    with data_files.recording(sources):
+        yield data_files
 
 
 def _failure(error: Exception) -> TrialResult:

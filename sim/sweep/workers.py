@@ -102,7 +102,7 @@ def _save(folder: Path, trial: Trial, result: TrialResult) -> tuple[str, str]:
             if not result.code:
                 save_run(folder, trial, run)
                 return "", ""
-            write_run(aside := aside_of(folder, trial), run)
+            write_run(aside := aside_of(folder, trial.folder), run)
         except InputError as error:
             hint = "it counts once it is copied into the folder of the sweep"
             return "folder-unwritable", f"{error.message}; {rescue_run(run)}, and {hint}"

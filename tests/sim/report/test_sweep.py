@@ -6,9 +6,11 @@ import csv
 import json
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -319,3 +321,51 @@ def test_compare_shows_single_runs_and_refuses_what_it_cannot(line: Path, tmp_pa
     assert (alone.exit_code, "nothing-to-compare" in alone.stderr) == (2, True)
     missing = cli.invoke(app, ["compare", "runs/line-heap-1", "nowhere"])
     assert (missing.exit_code, "no-run" in missing.stderr) == (2, True)
+
+
+STUDY = """
+import sqlite3
+from pathlib import Path
+
+SCENARIO = {"members": ["a"], "duration": "1s"}
+HERE = Path(__file__).parent
+
+
+async def experiment(mesh):
+    with Path("started").open("a") as log:
+        log.write("x")
+    mesh.measure("rows", READING)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "reading",
+    [
+        'len(Path("data/0").read_text())',
+        'len((HERE / "data" / "0").read_text())',
+        'len([*(HERE / "data").glob("*")])',
+        'sqlite3.connect("rows.db").execute("select count(*) from t").fetchone()[0]',
+    ],
+)
+def test_a_sweep_repeats_only_runs_whose_data_has_changed(tmp_path, monkeypatch, reading):
+    def write_data(count: int) -> None:
+        for number in range(count):
+            Path(f"data/{number}").write_text("x" * count)
+        with closing(sqlite3.connect("rows.db")) as database:
+            database.executescript("create table if not exists t (x); insert into t values (1)")
+
+    def measured(seeds: str) -> list[float]:
+        sweep("study.py", "--seeds", seeds, "--processes", 1, "--out", "out")
+        return [float(row["value"]) for row in rows(Path("out")) if row["metric"] == "rows"]
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("sim.sweep.report.sweep_report_of", lambda sweep: "")
+    Path("study.py").write_text(STUDY.replace("READING", reading))
+    Path("data").mkdir()
+    write_data(1)
+    assert measured("0..1") == [1, 1]
+    Path("notes.txt").write_text("No run reads this.")
+    assert measured("0..1") == [1, 1] and Path("started").read_text() == "xx"
+    write_data(2)
+    assert measured("1") == [2]  # The other seed's run no longer counts either.

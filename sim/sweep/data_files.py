@@ -1,0 +1,142 @@
+"""Records the data files that a run reads, so that a sweep repeats the run once they change.
+
+A script can open any file, so its inputs are observed with an audit hook instead of declared.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import sys
+import traceback
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache, lru_cache
+from pathlib import Path
+from typing import Any
+
+from meshd.orbits.kernels.cache import cache_roots
+from sim.scenario.script_modules import OUR_PACKAGES
+
+_SYSTEM_FOLDERS = ("/dev", "/etc", "/proc", "/sys", "/usr/lib", "/usr/share")
+"""The folders whose files belong to the machine, and not to a study."""
+
+_NATIVE_FILE = re.compile(rb"""["']([^"'\n\0]+\.(?:parquet|feather|h5|hdf5|nc|db|sqlite3?))["']""")
+"""Pattern for the quoted name of a file that a library may open without Python's knowledge."""
+
+_DIGESTS_CACHED_MAX = 4_096
+"""Number of files whose digests a process remembers, so that many runs hash each only once."""
+
+_recordings: list[DataFiles] = []
+"""The records of the runs that are under way in this process."""
+
+
+class DataFiles:
+    """The files that one run has read, and the folders that its script has listed.
+
+    Args:
+        folder: The folder of the scenario.
+        copy: The temporary folder from which the script runs.
+        original: The script's own folder, for whose entries those of the copy stand.
+    """
+
+    def __init__(self, folder: Path, copy: Path, original: Path) -> None:
+        self._folder = folder.resolve()
+        self._copy = copy.resolve()
+        self._original = original.resolve()
+        self._read: dict[Path, str] = {}
+        self._written: set[Path] = set()
+
+    @contextmanager
+    def recording(self, sources: Iterable[bytes]) -> Iterator[None]:
+        """Record what is opened during a block, and the native files that some sources name."""
+        _install_hook()
+        for name in {name for source in sources for name in _NATIVE_FILE.findall(source)}:
+            for place in (Path(), self._original):
+                self.add(place / os.fsdecode(name))
+        _recordings.append(self)
+        try:
+            yield
+        finally:
+            _recordings.remove(self)
+
+    def add(self, path: Path, *, is_written: bool = False) -> None:
+        """Note the present content of a file or folder that the run is about to use."""
+        path = Path(os.path.realpath(path))
+        if path.is_relative_to(self._copy):
+            path = self._original / path.relative_to(self._copy)
+        if is_written:
+            self._written.add(path)
+        elif path not in self._read and path.suffix not in (".py", ".pyc") and _is_users(path):
+            self._read[path] = ""  # Hashing the file opens it again.
+            self._read[path] = _digest_of(path)
+
+    def digests(self) -> dict[str, str]:
+        """Return the digest of each input, by its path relative to the scenario's folder."""
+        return {
+            os.path.relpath(path, self._folder): digest
+            for path, digest in sorted(self._read.items())
+            if digest and path not in self._written and path.exists()
+        }
+
+
+def have_changed(digests: Mapping[str, str], folder: Path) -> bool:
+    """Return whether any input of a saved run is different or gone, given the scenario's folder."""
+    return any(_digest_of(folder.resolve() / name) != digest for name, digest in digests.items())
+
+
+def _digest_of(path: Path) -> str:
+    """Return a hash of a file's content or of a folder's names, or "" for anything else."""
+    try:
+        if path.is_dir():
+            names = sorted(each.name for each in path.iterdir())
+            names = [name for name in names if not name.startswith((".", "__"))]
+            return hashlib.sha256(os.fsencode("/".join(names))).hexdigest()
+        status = path.stat()
+        return _file_digest(path, status.st_ctime_ns, status.st_size) if path.is_file() else ""
+    except OSError:
+        return ""
+
+
+@lru_cache(_DIGESTS_CACHED_MAX)
+def _file_digest(path: Path, *version: int) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def _is_users(path: Path) -> bool:
+    return not any(map(path.is_relative_to, _installation()))
+
+
+@cache
+def _installation() -> tuple[Path, ...]:
+    """Return the folders of the system, of Python and its packages, and of meshd."""
+    libraries = (Path(os.__file__).parent, *(each for each in sys.path if "-packages" in each))
+    ours = (Path(__file__).parents[2] / package for package in OUR_PACKAGES)
+    folders = (*_SYSTEM_FOLDERS, *libraries, *ours, *cache_roots())
+    return tuple(Path(folder).resolve() for folder in folders)
+
+
+@cache
+def _install_hook() -> None:
+    sys.addaudithook(_audit)  # Python cannot remove a hook, so all runs share this one.
+
+
+def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+    if not _recordings or event not in ("open", "os.listdir", "os.scandir"):
+        return
+    if isinstance(arguments[0], int) or (event != "open" and not _is_listed_by_script()):
+        return
+    is_written = event == "open" and arguments[2] & os.O_ACCMODE == os.O_WRONLY
+    for recording in _recordings:
+        recording.add(Path(os.fsdecode(arguments[0] or ".")), is_written=is_written)
+
+
+def _is_listed_by_script() -> bool:
+    """Return whether a user's code is listing a folder, and not an import or meshd itself."""
+    for frame, _ in traceback.walk_stack(sys._getframe(2)):
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if package == "importlib" or package not in sys.stdlib_module_names:
+            return package not in ("importlib", *OUR_PACKAGES)
+    return False
