@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import replace
+from mmap import mmap
 from pathlib import Path
 from typing import TypeAlias
 
@@ -23,6 +24,7 @@ from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.scratch import scratch_folder
 from meshd.host.workers.shard_run import ShardRun, move_by_copy, worker_failure
+from meshd.scheduler.residents.secrets import mask_output, overwrite_copies, split_unfinished
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
 
@@ -62,6 +64,7 @@ class BesideRun(ShardRun):
                 await worker.start(files.descriptors)
                 finished = await self._run_command(worker, files, scratch / "output")
                 await worker.kill()
+                finished = await self._mask_result(finished)
                 held.enter_context(self.blobs.until_posted())
                 finished = await self._keep_output(finished)
             except (MeshError, OSError) as error:
@@ -101,6 +104,34 @@ class BesideRun(ShardRun):
             return finished
         return await self._take_archive(worker.run_folder.out_archive, finished)
 
+    @property
+    def _secrets(self) -> tuple[str, ...]:
+        return self.shard.beside.secrets if self.shard.beside else ()
+
+    def _log(self, text: str) -> None:
+        super()._log(mask_output(text, self._secrets))
+
+    def _ends(self, worker: WorkerProcess) -> list[str]:
+        return [mask_output(text, self._secrets) for text in super()._ends(worker)]
+
+    def _showable(self, data: bytes, *, is_last: bool) -> bytes:
+        data = super()._showable(data, is_last=is_last)
+        if not is_last:
+            text, _ = split_unfinished(data.decode(errors="surrogateescape"), self._secrets)
+            data = text.encode(errors="surrogateescape")
+        masked = bytearray(data)
+        overwrite_copies(masked, self._secrets)
+        return bytes(masked)
+
+    async def _mask_result(self, finished: ShardFinished) -> ShardFinished:
+        """Mask the program's secrets in the command's error, its output and its other files."""
+        if finished.code != "ok":
+            return replace(finished, message=mask_output(finished.message, self._secrets))
+        paths = filter(None, (self.output, self.archive)) if self._secrets else ()
+        if any([await trio.to_thread.run_sync(_mask_file, path, self._secrets) for path in paths]):
+            self._log("[secrets in its output are overwritten with asterisks]\n")
+        return finished
+
     async def _keep_output(self, finished: ShardFinished) -> ShardFinished:
         """Give the output to the blob store, which keeps a small one in memory for another sink."""
         staged = self.output
@@ -115,3 +146,11 @@ class BesideRun(ShardRun):
         self.output = self.blobs.fresh_path()
         await trio.to_thread.run_sync(move_by_copy, staged, self.output)
         return await self.store_output(finished)
+
+
+def _mask_file(path: Path, secrets: tuple[str, ...]) -> bool:
+    """Overwrite the secrets in a file, and return whether it had any."""
+    if not path.stat().st_size:
+        return False
+    with path.open("r+b") as file, mmap(file.fileno(), 0) as data:
+        return overwrite_copies(data, secrets)

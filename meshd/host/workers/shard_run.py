@@ -381,12 +381,15 @@ class ShardRun:
                 file.seek(self.stdout_bytes)
                 length = min(room, STDERR_CHARACTERS_MAX)
                 data = file.read(length)
-                if not has_ended or len(data) == length:
-                    data = data[: end_of_characters(data)]
+                data = self._showable(data, is_last=has_ended and len(data) < length)
                 if not data:
                     return
                 self.post(ShardLogged(self.shard.run, data.decode("latin-1"), self.stdout_bytes))
                 self.stdout_bytes += len(data)
+
+    def _showable(self, data: bytes, *, is_last: bool) -> bytes:
+        """Return the start of a piece of live stdout that can be posted before the rest comes."""
+        return data if is_last else data[: end_of_characters(data)]
 
     def hold_output(self, finished: ShardFinished, data: bytes) -> ShardFinished:
         """Give the blob store an output that came inline in the reply, and return the result."""

@@ -19,6 +19,6 @@ def hosted_programs(member: ResidentMember, me: NodeId) -> Iterator[HostedProgra
         settings = version.settings if version else ResidentSpec()
         ports = settings.ports or (row.name,)
         access = ProgramAccess(
-            row.program, row.name, ports, settings.services or (), row.origin == me
+            row.program, row.name, ports, settings.services or (), row.origin == me, row.secrets
         )
         yield HostedProgram(row.origin, access, row.is_discarded)

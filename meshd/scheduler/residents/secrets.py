@@ -7,6 +7,7 @@ import json
 import re
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
+from mmap import mmap
 from urllib.parse import quote, quote_plus
 
 from msgspec.structs import replace
@@ -86,6 +87,18 @@ def mask_output(text: str, values: Collection[str]) -> str:
 def mask_cut_start(text: str, values: Collection[str]) -> str:
     """Mask the end of a value with which a text begins, because its start may have been dropped."""
     return _replace_spans(text, _cut_start(text, values))
+
+
+def overwrite_copies(data: bytearray | mmap, values: Collection[str]) -> bool:
+    """Overwrite each copy of some values with asterisks, and return whether there was any.
+
+    The length stays the same, so that an archive keeps its structure and a stream its offsets.
+    """
+    patterns = [each.encode(errors="surrogateescape") for each in _patterns(values)]
+    spans = [found.span() for each in patterns for found in re.finditer(re.escape(each), data)]
+    for begin, end in spans:
+        data[begin:end] = b"*" * (end - begin)
+    return bool(spans)
 
 
 def masked_report(report: ResidentReport, values: Collection[str]) -> ResidentReport:

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshd.scheduler.jobs.holder.beside import COMMANDS_MAX
+from protocols.bounds import STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
 from sim import Simulation
 from tests.sim.drivers.lone_program import PAIR
@@ -117,3 +118,19 @@ def test_only_the_origin_is_admitted_and_only_for_the_programs_nodes(mesh):
         submit(mesh.client("b"), "true")
     with pytest.raises(MeshError, match="fire is not on a; its nodes: b"):
         submit(mesh.client("a"), "true", on="a")
+
+
+def test_a_program_s_secrets_are_masked_in_all_that_a_command_returns(mesh):
+    a = mesh.client("a")
+    a.update_resident("fire", secrets={"KEY": "open-sesame"})
+    mesh.run_for(30)
+    Path("key").write_text("open-sesame")
+    # The second copy straddles two pieces of live output.
+    script = f"cat key; printf %{STDERR_CHARACTERS_MAX - 15}s; cat key; cat key >&2; cp key out/"
+    job = submit(a, script, files=["key"])
+    assert output(a, job).split() == [b"*" * 11] * 2
+    a.outputs(job, "fetched")
+    assert [path.read_text() for path in Path("fetched").rglob("key")] == ["*" * 11]
+    failed = submit(a, f"{script}; exit 1", files=["key"])
+    shown = str([a.wait(failed), *a.logs(failed), *a.logs(job)])
+    assert "overwritten with asterisks" in shown and "open" not in shown and "sesame" not in shown
