@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from meshd.orbits.sky import parse_time
-from meshd.orbits.sky.formats.omm import parse_omm_csv
+from meshd.orbits.sky.formats.detect import parse_catalog
 from protocols.errors import InputError
 from sim.research.measured_tables import table_probes
 from sim.research.telemetry_tables import read_telemetry
@@ -76,9 +76,9 @@ def element_table(title: str, epoch: str, column: str = "NOTE", cell: str = "") 
     ],
 )
 def test_orbital_elements_are_read_in_their_zone(table):
-    assert parse_omm_csv(element_table(*table)).elements[0].epoch == NOON
+    assert parse_catalog(element_table(*table)).elements[0].epoch == NOON
 
 
 def test_orbital_elements_in_an_unclear_zone_are_refused():
     with pytest.raises(InputError, match="zone 'local' is not known"):
-        parse_omm_csv(element_table("Times are local", "12:00:00"))
+        parse_catalog(element_table("Times are local", "12:00:00"))

@@ -110,7 +110,8 @@ def read_document(document: Document, rules: int = SKY_RULES) -> Content:
     """
     format, above = format_of(document.text)
     text = document.text
-    if above and format.name not in ("TLE", "OMM in KVN"):  # these may have data above the match
+    # These formats may have data above the match, or a title that names a time zone.
+    if above and format.name not in ("TLE", "OMM in KVN", "OMM in CSV"):
         text = "\n" * above + text.split("\n", above)[-1]
     text = plain_blanks_outside_quotes(text) if format is _JSON else plain_blanks(text)
     if rules >= 3 and format is not _TLE:
