@@ -19,6 +19,8 @@ RUNNABLE := $(VENV)/.runnable
 READY := $(VENV)/.ready
 # Three workers suit two cores: a third of the time of tests is waiting for daemons.
 PYTEST := OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
+# A test that hangs for longer than any of its own time-outs fails, and shows where its threads wait.
+WATCHDOG := -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
 INSTALLER := PYTHON="$(PYTHON)" sh meshd/install.sh
 JS := tests/interop/node_modules/.package-lock.json
 MERMAID := build/mermaid/mermaid.min.js
@@ -52,10 +54,10 @@ run: $(RUNNABLE) ## Run the demo: a constellation of daemons and a job that lose
 	$(BIN)/meshd demo $(ARGS)
 
 test: setup ## Run the quick tests (ARGS='-k custody' selects some)
-	$(PYTEST) -m 'not long' --ignore tests/tidy --durations 5 $(or $(ARGS),--cpu-times=quick) # make check runs those
+	$(PYTEST) $(WATCHDOG) -m 'not long' --ignore tests/tidy --durations 5 $(or $(ARGS),--cpu-times=quick) # make check runs those
 
 test-long: setup ## Run the long tests: real time, stored scenarios, the manual's commands
-	$(PYTEST) -m 'long and not extended' $(or $(ARGS),--cpu-times=long)
+	$(PYTEST) $(WATCHDOG) -m 'long and not extended' $(or $(ARGS),--cpu-times=long)
 
 test-changed: setup ## Run the quick and long tests of what you changed (BASE=HEAD~1, or SUBJECTS=routing)
 	files=$$($(BIN)/python -m tests.subjects --base '$(BASE)' --subjects $(SUBJECTS)) && \
