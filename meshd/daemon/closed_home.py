@@ -22,6 +22,7 @@ from meshd.daemon.security import bootstrap_of, certificate_path, token_issuers
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.certificate_authority import CARD, PERSONAL_TERMS, CertificateAuthority
 from meshd.host.adapters.laboratory_folder import LABORATORY
+from meshd.host.adapters.lost_store import has_been_used
 from meshd.host.adapters.personal_operator import (
     ensure_operator,
     ensure_personal,
@@ -104,7 +105,7 @@ class ClosedHome:
         if (self._home / ALLOWED).exists():
             return self._home / ALLOWED
         known = remembered_nodes(self._home).keys() - {self._me}
-        if self._has_run:
+        if has_been_used(self._home):
             known |= {node for node, _ in bootstrap_of(self._config)}
         return self._allow(known) if known else self._trust_own_operator()
 
@@ -112,11 +113,6 @@ class ClosedHome:
     def _has_certificate(self) -> bool:
         """Whether the settings name a certificate file, or the home has the default one."""
         return bool(self._config.certificate) or self._certificate.exists()
-
-    @property
-    def _has_run(self) -> bool:
-        """Whether a daemon has used the home. Every release creates this folder as it starts."""
-        return (self._home / "blobs").is_dir()
 
     def _allow(self, nodes: Iterable[NodeId]) -> Path:
         return self._write(ALLOWED, format_toml({"allow": sorted(nodes)}))

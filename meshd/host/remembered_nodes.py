@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sqlite3
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from meshd.core.rows import prefix_of
-from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE
+from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE, open_for_reading
 from meshd.host.adapters.store import read_rows
 from meshd.network.forwarding.ended_links import REMOVED_ROW
 from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
@@ -54,10 +54,8 @@ def remembered_nodes(home: Path) -> dict[NodeId, RememberedNode]:
 def _stored_rows(path: Path) -> dict[str, bytes]:
     if not path.exists():
         return {}
-    # A read-only connection would leave a new log behind, unless there is one already.
-    mode = "ro" if Path(f"{path.resolve()}-wal").exists() else "rw"
     try:
-        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode={mode}", uri=True)) as store:
+        with open_for_reading(path) as store:
             has_rows = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'rows'").fetchall()
             return read_rows(store).rows if has_rows else {}
     except (sqlite3.Error, UnicodeDecodeError) as error:

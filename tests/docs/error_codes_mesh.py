@@ -104,7 +104,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Do not repeat the request, unless the daemon stops before the write succeeds.",
         ),
         "store-lost": (
-            "`store.db` is missing or empty, although this home had one before.",
+            "`store.db` is missing, empty, or an older copy without its log.",
             "Run `meshd restore`, or `meshd up --new-store`. A copy of a running store is "
             "incomplete without its logs, `store.db-wal` and `store.db-shm`.",
         ),

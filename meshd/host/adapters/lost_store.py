@@ -6,9 +6,13 @@ import itertools
 import os
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from meshd.host.adapters.atomic_file import unwritable_error
 from protocols.errors import MeshError
+
+if TYPE_CHECKING:
+    import sqlite3
 
 STORE = "store.db"
 """The name of the SQLite database in a daemon's home folder."""
@@ -26,7 +30,10 @@ RESTORE_MARKER = "restore-unfinished"
 """Name of the file that is in a home while a restore exchanges its files."""
 
 USED_MARKER = "store-used"
-"""Name of the file that records that the store has had rows, so that one without any is lost."""
+"""Name of the file that records that the store has had rows, and a generation that it has reached.
+
+A store without any rows is then lost, and so is one of an earlier generation.
+"""
 
 RESTORE_ADVICE = (
     f"its logs {STORE}-wal and {STORE}-shm are part of it, so never copy it without them or leave "
@@ -51,23 +58,42 @@ def check_is_home(home: Path) -> None:
         raise MeshError("bad-home", message)
 
 
-def check_store_exists(home: Path) -> None:
+def has_been_used(home: Path) -> bool:
+    """Return whether a daemon has used a home. Every release creates `blobs` after the database."""
+    return (home / "blobs").is_dir()
+
+
+def check_store_exists(home: Path, *, may_be_older: bool = False) -> None:
     """Check that a home folder that has been used before still has its database.
 
-    Every release creates the `blobs` folder after the database, so that folder proves earlier use.
+    Args:
+        may_be_older: Whether the user has declared a rollback.
 
     Raises:
-        MeshError: "store-lost" if the database is missing, empty or a file out of a backup, or an
-            error of `check_is_home`.
+        MeshError: "store-lost" if the database is missing, empty, an older copy without its log or
+            a file out of a backup, or an error of `check_is_home`.
     """
     check_is_home(home)
-    if (home / "blobs").is_dir() and (loss := _describe_loss(home)):
+    if has_been_used(home) and (loss := _describe_loss(home, may_be_older=may_be_older)):
         raise MeshError("store-lost", f"{home / STORE} is {loss}; {RESTORE_ADVICE}")
 
 
-def _describe_loss(home: Path) -> str:
-    """Return what is wrong with the store of a used home, or "" if it is not known to be lost."""
+def open_for_reading(path: Path) -> closing[sqlite3.Connection]:
+    """Open a store, whether or not its daemon runs, so that neither it nor its log changes."""
     import sqlite3  # Every command imports this module, and few need SQLite.
+
+    # A read-only connection never applies a log to the file, but would leave a new log behind.
+    mode = "ro" if _has_log(path) else "rw"
+    return closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode={mode}", uri=True))
+
+
+def _has_log(path: Path) -> bool:
+    return Path(f"{path.resolve()}-wal").exists()
+
+
+def _describe_loss(home: Path, *, may_be_older: bool) -> str:
+    """Return what is wrong with the store of a used home, or "" if it is not known to be lost."""
+    import sqlite3
 
     path = home / STORE
     if not path.exists():
@@ -75,11 +101,11 @@ def _describe_loss(home: Path) -> str:
     empty = "empty, though this home has been used"
     if not path.stat().st_size:  # SQLite would delete the log of such a file.
         return empty
-    # A read-only connection never applies a log to the file, but would leave a new log behind.
-    mode = "ro" if Path(f"{path.resolve()}-wal").exists() else "rw"
+    # A crash always leaves the log, so a store is not refused even if its log has lost its end.
+    generation_min = 0 if may_be_older or _has_log(path) else _recorded_generation(home)
     with (
         suppress(sqlite3.Error, UnicodeDecodeError),  # Opening the store reports any other fault.
-        closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode={mode}", uri=True)) as store,
+        open_for_reading(path) as store,
     ):
         if store.execute("PRAGMA application_id").fetchone()[0] == BACKUP_APPLICATION:
             return "a file out of a backup, which only meshd restore can put back"
@@ -87,7 +113,41 @@ def _describe_loss(home: Path) -> str:
         for name in ("sqlite_master", table):
             if not store.execute(f"SELECT 1 FROM {name} LIMIT 1").fetchall():
                 return empty
+        if store.execute("PRAGMA schema_version").fetchone()[0] < generation_min:
+            return "an older copy, which lacks the latest changes of this home"
     return ""
+
+
+def advance_generation(store: sqlite3.Connection) -> int:
+    """Raise a store's generation within a transaction, and return it.
+
+    The generation is SQLite's `schema_version`, which every change of the schema increments. It
+    therefore needs neither space nor a table, and earlier releases preserve it.
+    """
+    store.execute("CREATE VIEW generation AS SELECT 1")
+    store.execute("DROP VIEW generation")
+    return int(store.execute("PRAGMA schema_version").fetchone()[0])
+
+
+def record_generation(home: Path, generation: int) -> None:
+    """Record a generation that the store has committed, so that an older copy is refused.
+
+    The record needs no fsync, since one that is lost or stale refuses nothing. It holds the number
+    twice, so that one that is torn or damaged refuses nothing either.
+    """
+    with suppress(OSError):
+        marker = os.open(home / USED_MARKER, os.O_WRONLY | os.O_CREAT, 0o600)
+        try:
+            os.write(marker, b"%010d\n" % generation * 2)
+        finally:
+            os.close(marker)
+
+
+def _recorded_generation(home: Path) -> int:
+    with suppress(OSError, ValueError):
+        first, second = map(int, (home / USED_MARKER).read_bytes().split())
+        return first if first == second else 0
+    return 0
 
 
 def mark_store_used(home: Path) -> None:

@@ -23,7 +23,12 @@ import trio
 
 from meshd.core.ports import SET_ASIDE_ROW, StoreBlocked
 from meshd.host.adapters.disk_space import disk_full
-from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE_APPLICATION
+from meshd.host.adapters.lost_store import (
+    RESTORE_ADVICE,
+    STORE_APPLICATION,
+    advance_generation,
+    record_generation,
+)
 from meshd.host.adapters.store_reserve import RENEWAL_COMMITS, StoreReserve
 from meshd.host.adapters.threads import run_in_thread
 from protocols.errors import MeshError
@@ -54,6 +59,7 @@ class Store:
 
     Args:
         keeps_reserve: Whether to preallocate disk space, so that commits succeed on a full disk.
+            Such a store also records its generation in its home, which reveals an older copy.
     """
 
     def __init__(self, path: Path, *, keeps_reserve: bool = False) -> None:
@@ -163,10 +169,21 @@ class Store:
     def close(self) -> None:
         """Checkpoint the write-ahead log and close the database. `load` and `commit` reopen it."""
         if self._connection is not None:
+            if self._reserve is not None and self.transactions and self.failure is None:
+                self._outdate_copies(self._connection)
             self._connection.close()
             self._connection = None
             if self._reserve is not None:
                 self._reserve.on_closed()
+
+    def _outdate_copies(self, connection: sqlite3.Connection) -> None:
+        """Begin a generation that no copy of the open store has, unless the disk refuses that."""
+        with suppress(sqlite3.Error):
+            connection.execute("PRAGMA busy_timeout = 0")
+            connection.execute("BEGIN IMMEDIATE")
+            generation = advance_generation(connection)
+            connection.execute("COMMIT")
+            record_generation(self.path.parent, generation)
 
     def _write(self, batch: _Batch) -> None:
         if self.failure is not None:
@@ -178,8 +195,13 @@ class Store:
             _change(connection, dict(batch.rows))
             is_due = self.transactions % RENEWAL_COMMITS == 0
             has_grown = is_due and self._reserve is not None and self._reserve.renew(connection)
+            # A renewal may end in a checkpoint, so the next commit is the first that needs the log.
+            follows_renewal = self._reserve is not None and self.transactions % RENEWAL_COMMITS == 1
+            generation = advance_generation(connection) if follows_renewal else 0
             connection.execute("COMMIT")
             self.transactions += 1
+            if generation:
+                record_generation(self.path.parent, generation)
             if has_grown:
                 with suppress(sqlite3.Error):  # The rows are in the log, whatever happens here.
                     connection.execute("PRAGMA wal_checkpoint(PASSIVE)")

@@ -34,6 +34,7 @@ from meshd.host.adapters.lost_store import (
     STORE_APPLICATION,
     check_not_backup,
     check_store_exists,
+    record_generation,
 )
 from meshd.host.adapters.owner_files import folder_owners
 from meshd.host.adapters.store import Store
@@ -155,13 +156,15 @@ def declare_rollback(home: Path, now: Instant) -> Restoration:
     Raises:
         MeshError: If the home has no usable store, or a daemon is running there.
     """
-    check_store_exists(home)
+    check_store_exists(home, may_be_older=True)
     for name in (STORE, KEY):
         if not (home / name).exists():
             message = f"{home} has no {name}, so it is not a restored home"
             raise MeshError("bad-home", f"{message}; put back all of it, or omit --restored")
     with explaining_errors(f"declare {home} restored", home), HomeLock(home):
-        return _declare(home, now, None, None)
+        restoration = _declare(home, now, None, None)
+        record_generation(home, 0)
+        return restoration
 
 
 def _declare(home: Path, now: Instant, backup_at: str | None, replaced: Path | None) -> Restoration:

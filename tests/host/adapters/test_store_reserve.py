@@ -38,7 +38,7 @@ async def test_a_store_works_where_nothing_can_be_preallocated(tmp_path, monkeyp
     store = Store(tmp_path / "store.db", keeps_reserve=True)
     await store.commit([("a", b"1")])
     store.close()
-    assert [path.name for path in tmp_path.iterdir()] == ["store.db"]
+    assert {path.name for path in tmp_path.iterdir()} == {"store.db", "store-used"}
     assert store.load() == (("a", b"1"),)
     store.close()
 

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.lost_store import check_store_exists, mark_store_used, set_store_aside
+from meshd.host.adapters.personal_operator import ensure_operator, personal_folder
 from meshd.host.adapters.store import Store
 from meshd.host.backup import copying, snapshot
 from meshd.host.backup.home_files import LEFT_ALONE, ROLLED_BACK, STATE_FILES, matches
@@ -308,6 +309,17 @@ def test_a_store_that_is_empty_without_its_log_is_refused(home: UsedHome, is_ren
     (home.new / "store.db-wal").unlink()
     with refused("store-lost", "empty.*store.db-wal and store.db-shm"):
         check_store_exists(home.new)
+
+
+def test_a_backup_brings_back_the_personal_operator_of_its_home(home: UsedHome) -> None:
+    operator = tree(ensure_operator(home.path / "operator"))
+    home.back_up()
+    home.restore(home.new)
+    assert personal_folder(home.new) == home.new / "operator"
+    restored = tree(home.new / "operator")
+    assert {path.name: each for path, each in restored.items()} == {
+        path.name: each for path, each in operator.items()
+    }
 
 
 def test_the_message_about_a_damaged_schema_names_the_logs(home: UsedHome) -> None:
