@@ -16,6 +16,9 @@ from protocols.bounds import LETTER_BYTES_MAX, Code, Count, Name, Nanoseconds, P
 INBOX = "inbox"
 """The application port to which a letter is delivered if the sender names none."""
 
+LETTER_LIFETIME_S = 7 * 86_400.0
+"""Default lifetime of a letter, in seconds, which is also the maximum."""
+
 STREAM_PASSED = "stream-passed"
 """Code of a letter that can never be read in order, because its stream is past its number."""
 

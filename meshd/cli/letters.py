@@ -60,7 +60,7 @@ def send(
     ] = None,
     port: Port = INBOX,
     stream: Stream = "",
-    lifetime: Lifetime = "1h",
+    lifetime: Lifetime = "7d",
     wait: Annotated[
         bool,
         typer.Option(

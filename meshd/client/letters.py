@@ -14,7 +14,7 @@ from meshd.client.connection import Client
 from meshd.client.receipts import FIRST_POLL_S, await_receipt
 from meshd.client.text_arguments import as_text, checks_text
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.letter import INBOX
+from protocols.letter import INBOX, LETTER_LIFETIME_S
 
 _log = logging.getLogger("meshd")
 
@@ -51,7 +51,7 @@ class LetterCalls:
         body: bytes,
         port: str = INBOX,
         stream: str = "",
-        lifetime_s: float = 3_600.0,
+        lifetime_s: float = LETTER_LIFETIME_S,
         wait: bool = True,
         warn: Callable[[str], None] = _log.warning,
         *,
@@ -70,9 +70,8 @@ class LetterCalls:
             lifetime_s: Seconds after which an undelivered letter expires; at most 7 days.
             wait: True blocks until the letter is on the receiver's disk. False returns as soon as
                 it is on the local daemon's disk.
-            warn: Called with a message if the letter will expire before its predicted arrival.
-                During the wait, it is also called if the receiver temporarily refuses the letter,
-                or if no route leads there. Logs a warning by default.
+            warn: Called with a message during the wait if the receiver temporarily refuses the
+                letter, or if no route leads there. Logs a warning by default.
             urgent: Whether the letter overtakes ordinary ones, except earlier ones of its stream.
 
         Raises:
@@ -80,15 +79,16 @@ class LetterCalls:
             InputError: "ambiguous-node" if several nodes match, "letter-too-large" if `body`
                 exceeds 191 KiB, "urgent-too-large" if an urgent one exceeds 4 KiB, or
                 "bad-request" if `port`, `stream` or `lifetime_s` is invalid.
-            MeshError: "expired" if the lifetime ends during the wait, "letters-full" if the outbox
-                is full, "urgent-full" if 16 urgent letters are undelivered, or "disk-full" or
+            MeshError: "expires-before-arrival" if the letter is predicted to arrive too late,
+                "expired" if the lifetime ends during the wait, "letters-full" if the outbox is
+                full, "urgent-full" if 16 urgent letters are undelivered, or "disk-full" or
                 "store-locked" if the letter cannot be stored.
         """
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
         query["wait_s"] = str(FIRST_POLL_S if wait else 0.0)
         query |= {"urgent": "true"} if urgent else {}  # A daemon of 0.9.0 refuses the parameter.
         answer = self._client.post_bytes("/v1/letters", query, _encoded(body))
-        if warning := answer.get("warning"):
+        if warning := answer.get("warning"):  # A daemon of 0.10.0 accepts a letter that is late.
             warn(warning)
         refusal = ""
         if wait:

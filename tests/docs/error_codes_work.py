@@ -425,6 +425,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Stop a watch, or watch a folder that contains the others.",
         ),
         "letters-full": ("Too many outgoing letters are waiting for delivery.", "Retry later."),
+        "expires-before-arrival": (
+            "The letter or packet would expire before its predicted arrival.",
+            "Give it a longer lifetime.",
+        ),
         "letter-too-large": (
             "The letter exceeds the size limit.",
             "Store the data as a blob and send its CID.",

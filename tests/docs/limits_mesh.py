@@ -91,8 +91,8 @@ PACKETS = (
         "share-full",
     ),
     Limit(
-        "unread letters in a mailbox (all mailbox limits also apply to the outbox, with "
-        "`letters-full`)",
+        "unread letters in a mailbox (all mailbox limits but those of a whole port also apply to "
+        "the outbox, with `letters-full`)",
         "meshd.network.letters:BOX_LETTERS_MAX",
         "",
         "mailbox-full",

@@ -15,13 +15,13 @@ from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import SteadyClock
 from protocols.bounds import NANOSECONDS_MAX, Count
-from protocols.letter import STREAM_PASSED, DiskEpoch, Letter
-from protocols.types import HOUR, Duration, Instant, NodeId, PacketId
+from protocols.letter import LETTER_LIFETIME_S, STREAM_PASSED, DiskEpoch, Letter
+from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
 
 TAKEN_MAX = 16_384
 """Maximum number of tombstones, which mark read letters to reject duplicates."""
 
-LIFETIME_MAX_NS = 7 * 24 * HOUR
+LIFETIME_MAX_NS = round(LETTER_LIFETIME_S) * SECOND
 """Longest lifetime of a letter."""
 
 STREAMS_MAX = 1_024

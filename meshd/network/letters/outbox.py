@@ -43,7 +43,10 @@ URGENT_BYTES_MAX = 4 << 10
 """Maximum size of an urgent letter's body, which must not hold up the control traffic behind it."""
 
 URGENT_LETTERS_MAX = 16
-"""Maximum number of undelivered urgent letters in an outbox, over all destinations."""
+"""Maximum number of undelivered urgent letters in an outbox, over all destinations.
+
+Those to a node without a route count only against further letters to that node.
+"""
 
 SETTLED_MAX = 8_192
 """Number of finished letters whose outcome is remembered for status queries."""
@@ -239,12 +242,19 @@ class LetterOutbox:
         may_repeat = event.stream and self._numbering.may_repeat(now)
         if may_repeat and self._router.directory.is_too_old(event.destination):
             return "stream-unsafe"
-        if event.is_urgent:
-            urgent_count = sum(each.posted.is_urgent for each in self._sending.values())
-            if urgent_count >= URGENT_LETTERS_MAX:
-                return "urgent-full"
-        full = self._quotas.refusal(event.destination, event.port, len(event.body))
-        return "letters-full" if full else ""
+        if event.is_urgent and not self._has_urgent_room(event.destination, now):
+            return "urgent-full"
+        has_room = self._quotas.can_send(event.destination, event.port, len(event.body))
+        return "" if has_room else "letters-full"
+
+    def _has_urgent_room(self, destination: NodeId, now: Instant) -> bool:
+        """Return whether another urgent letter fits. One without a route loads no link."""
+        letters = (each.posted for each in self._sending.values())
+        nodes = [each.destination for each in letters if each.is_urgent]
+        if len(nodes) < URGENT_LETTERS_MAX:
+            return True
+        counted = (node == destination or self._trip_ns(node, now) is not None for node in nodes)
+        return sum(counted) < URGENT_LETTERS_MAX
 
     def on_receipt(self, source: NodeId, receipt: Receipt, now: Instant) -> list[Effect]:
         """Settle a letter that was delivered or never can be, and otherwise schedule a retry."""

@@ -14,10 +14,10 @@ LANE_BYTES_MAX = 64 << 20
 """Maximum total body size in a mailbox or outbox for one combination of peer and port."""
 
 SHARE_LETTERS_MAX = 2_048
-"""Maximum number of waiting letters per port (over all peers) and per peer (over all ports)."""
+"""Maximum number of waiting letters per peer, and in a mailbox also per port."""
 
 SHARE_BYTES_MAX = 128 << 20
-"""Maximum size of waiting letters per port (over all peers) and per peer (over all ports)."""
+"""Maximum total body size of waiting letters per peer, and in a mailbox also per port."""
 
 BOX_LETTERS_MAX = 8_192
 """Maximum number of letters in a whole mailbox or outbox."""
@@ -25,8 +25,19 @@ BOX_LETTERS_MAX = 8_192
 BOX_BYTES_MAX = 256 << 20
 """Maximum total body size of the letters in a whole mailbox or outbox."""
 
+RESERVE_DIVISOR = 4
+"""One part in this many of an outbox is reserved for the receivers with few undelivered letters."""
+
+FREE_ROOM_DIVISOR = 32
+"""A receiver may use the reserve while its letters take at most one part in this many of the free
+room. This is the dynamic threshold of a switch with shared buffers.
+"""
+
 Scope: TypeAlias = tuple[NodeId | None, str | None]
 """The (peer, port) pair to which a quota applies. None in either position means all."""
+
+_Limit: TypeAlias = tuple[Scope, int, int, str]
+"""A scope, its maximum number of letters and of bytes, and the error code for exceeding either."""
 
 
 class LetterCount(NamedTuple):
@@ -47,15 +58,26 @@ class LetterQuotas:
         return self._counts.get((None, None), LetterCount())
 
     def refusal(self, node: NodeId, port: str, size: int) -> str:
-        """Return the error code of the quota that another letter of `size` bytes would exceed, or
-        "".
+        """Return the error code with which a mailbox refuses a letter of `size` bytes, or ""."""
+        port_share = ((None, port), SHARE_LETTERS_MAX, SHARE_BYTES_MAX, "port-full")
+        return self._exceeded([port_share, *_common_limits(node, port)], size)
+
+    def can_send(self, node: NodeId, port: str, size: int) -> bool:
+        """Return whether an outbox has room for another letter of `size` bytes.
+
+        Letters to dead receivers stay for days. They must not block those to a live one, so an
+        outbox has no quota per port, and keeps a reserve for receivers with few letters.
         """
-        limits: list[tuple[Scope, int, int, str]] = [
-            ((node, port), LANE_LETTERS_MAX, LANE_BYTES_MAX, "port-full"),
-            ((None, port), SHARE_LETTERS_MAX, SHARE_BYTES_MAX, "port-full"),
-            ((node, None), SHARE_LETTERS_MAX, SHARE_BYTES_MAX, "share-full"),
-            ((None, None), BOX_LETTERS_MAX, BOX_BYTES_MAX, "mailbox-full"),
-        ]
+        if self._exceeded(_common_limits(node, port), size):
+            return False
+        own = self._counts.get((node, None), LetterCount())
+        limits = (BOX_LETTERS_MAX, BOX_BYTES_MAX)
+        return all(
+            limit - used > limit // RESERVE_DIVISOR or taken <= (limit - used) // FREE_ROOM_DIVISOR
+            for limit, used, taken in zip(limits, self.total, own, strict=True)
+        )
+
+    def _exceeded(self, limits: list[_Limit], size: int) -> str:
         for scope, letters_max, bytes_max, code in limits:
             count = self._counts.get(scope, LetterCount())
             if count.letters >= letters_max or count.bytes + size > bytes_max:
@@ -73,3 +95,12 @@ class LetterQuotas:
             letters, size = self._counts.pop(scope, LetterCount())
             if letters + sign:
                 self._counts[scope] = LetterCount(letters + sign, size + sign * len(letter.body))
+
+
+def _common_limits(node: NodeId, port: str) -> list[_Limit]:
+    """Return the limits that apply in both a mailbox and an outbox."""
+    return [
+        ((node, port), LANE_LETTERS_MAX, LANE_BYTES_MAX, "port-full"),
+        ((node, None), SHARE_LETTERS_MAX, SHARE_BYTES_MAX, "share-full"),
+        ((None, None), BOX_LETTERS_MAX, BOX_BYTES_MAX, "mailbox-full"),
+    ]

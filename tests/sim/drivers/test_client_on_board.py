@@ -47,22 +47,21 @@ def test_a_list_of_contacts_has_passes_but_no_positions(driver):
 
 
 @pytest.mark.long
-def test_only_the_letter_that_will_expire_causes_a_warning():
-    warnings = []
+def test_only_the_letter_that_would_expire_is_refused():
     with Simulation(PASSES) as mesh:
         mesh.run_for("10m")
         sat = mesh.client("sat")
-        late = sat.send("ground", b"", lifetime_s=10_790, wait=False, warn=warnings.append)
+        with pytest.raises(MeshError, match="its predicted arrival is in 10800") as late:
+            sat.send("ground", b"late", lifetime_s=10_790, wait=False)
+        assert late.value.code == "expires-before-arrival"
         timely = sat.send("ground", b"", lifetime_s=10_830, wait=False, warn=pytest.fail)
-        (warning,) = warnings
-        assert "expires in 10790 s, but its predicted arrival is in 10800" in warning
-        assert sat.letter(late)["state"] == "sending"
+        usual = sat.send("ground", b"", wait=False, warn=pytest.fail)
         mesh.run_for("190m")
-        assert [sat.letter(each)["state"] for each in (late, timely)] == ["expired", "delivered"]
-        sat.send("ground", b"", lifetime_s=60, wait=False, warn=warnings.append)
-        assert "has no route" in warnings[1]
+        assert [sat.letter(each)["state"] for each in (timely, usual)] == ["delivered"] * 2
+        with pytest.raises(MeshError, match="has no route"):
+            sat.send("ground", b"", lifetime_s=60, wait=False)
         sat.send("ground", b"", lifetime_s=86_400, wait=False, warn=pytest.fail)
-        sat.send("sat", b"", wait=False, warn=pytest.fail)
+        sat.send("sat", b"", lifetime_s=60, wait=False, warn=pytest.fail)
 
 
 def test_the_folder_is_in_the_home_unless_the_environment_names_one(tmp_path, monkeypatch):

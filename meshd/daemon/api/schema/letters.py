@@ -7,7 +7,7 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from meshd.daemon.api.schema.base import NonEmpty, Request
-from protocols.letter import INBOX
+from protocols.letter import INBOX, LETTER_LIFETIME_S
 
 
 class SendLetterRequest(Request, frozen=True):
@@ -19,7 +19,7 @@ class SendLetterRequest(Request, frozen=True):
     """Name of the receiver's mailbox queue, which identifies the application that reads it."""
     stream: str = ""
     """Ordering key: letters with the same stream are read in the order in which they were sent."""
-    lifetime_s: float = 3_600.0
+    lifetime_s: float = LETTER_LIFETIME_S
     """Time after which an undelivered letter expires; at most 7 days."""
     wait_s: float = 0.0
     """Maximum time that the response waits for the delivery receipt, from 0 to 170 seconds."""
@@ -58,9 +58,7 @@ class SentLetter(msgspec.Struct):
     for a planned contact.
     """
     warning: str = ""
-    """A sentence if the letter will expire before its predicted arrival, and otherwise empty. Only
-    the response to the request that sends the letter has it.
-    """
+    """Always empty, because a letter that would expire before its predicted arrival is refused."""
 
 
 class PendingLetter(msgspec.Struct):
