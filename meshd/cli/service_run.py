@@ -69,11 +69,12 @@ Place = Annotated[
     typer.Option("--region", help=f"{PLACE_HELP} Default: everywhere, which allows any node."),
 ]
 Guardians = Annotated[
-    int,
+    int | None,
     typer.Option(
         "--guardians",
         help="Number of nodes that replicate the state. With 3, 5 or 7, the service outlives this "
-        "daemon, and any daemon can ask, show and stop it.",
+        "daemon, and any daemon can ask, show and stop it. Default: 3 where three nodes stay in "
+        "contact, and otherwise 1.",
     ),
 ]
 Kind = Annotated[
@@ -191,7 +192,7 @@ def run(
     name: Name,
     command: Command = None,
     *,
-    guardians: Guardians = 1,
+    guardians: Guardians = None,
     every: Interval = "10s",
     state: State = None,
     program: ProgramOptions,
@@ -208,7 +209,7 @@ def run(
     arguments, and it may write one line for each to the file $MESHD_ANSWERS. After the script of
     `sh -c`, add a word for $0. After that of `perl -e` or `node -e`, add `--`.
 
-    Example: meshd service run bank --guardians 3 --file bank.py -- python3 bank.py
+    Example: meshd service run bank --file bank.py -- python3 bank.py
     """
     client = Client(home)
     every_s = parse_interval(every)

@@ -59,7 +59,10 @@ class StartService(msgspec.Struct, frozen=True, tag="StartService"):
     tolerates_name: bool = False
     """Whether an invalid name is only warned of, because scenarios may use a wider syntax."""
     guardians: int | msgspec.UnsetType = msgspec.UNSET
-    """Number of nodes that replicate the service. With UNSET, 0 or 1, only this one stores it."""
+    """Number of nodes that replicate the service. With 1, only this one stores it.
+
+    UNSET or 0 means 3 if three nodes stay in contact, and otherwise 1.
+    """
     state: Cid | msgspec.UnsetType = msgspec.UNSET
     """The stored blob that the first turn gets as its state."""
 

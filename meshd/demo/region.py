@@ -90,7 +90,7 @@ async def region_demo(place: str, tell: Tell) -> RegionFacts:
         await start_daemons(fleet, config, tell, choose=partial(_passing, region))
         await fleet.release()
         services = fleet.daemons[city].api.services
-        await services.start(StartServiceRequest(NAME, _turn(region), EVERY_S))
+        await services.start(StartServiceRequest(NAME, _turn(region), EVERY_S, guardians=1))
         tell(f"a service counts over {city}, while time runs {SPEED:g} times as fast")
         service = await _wait_for_handovers(services, tell)
         daemons = len(fleet.daemons)

@@ -41,7 +41,7 @@ def with_fleet_service(rng: Random, scenario: Scenario, stations: tuple[str, ...
     serve = Serve(
         source=rng.choice(stations),
         at=format_seconds(start_s),
-        guardians=3 if is_guarded else UNSET,
+        guardians=3 if is_guarded else 1,
         turns=2 * REQUESTS,
         every=format_seconds(ASKING_S / REQUESTS),
         estimate_s=0.3,

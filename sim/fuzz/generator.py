@@ -531,6 +531,7 @@ def _services(rng: Random, mesh: RandomTopology) -> list[Action]:
         Serve(
             source=rng.choice(mesh.members),
             name=f"service-{number}",
+            guardians=1,
             turns=rng.randint(3, 12),
             every=f"{rng.choice((1, 5))}s",
             estimate_s=round(rng.uniform(0.2, 4.0), 2),

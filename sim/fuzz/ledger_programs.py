@@ -102,7 +102,7 @@ def _bursts(rng: Random, sources: list[str]) -> list[Action]:
 
 def _unguarded(rng: Random, like: Serve, home: str, asks: list[AskServiceAction]) -> list[Action]:
     """Generate a service without guardians, which takes requests only at `home` and without ids."""
-    serve = replace(like, source=home, name="unguarded", guardians=UNSET, turns=45, every="2s")
+    serve = replace(like, source=home, name="unguarded", guardians=1, turns=45, every="2s")
     own = [replace(ask, source=home, name=serve.name, id="") for ask in rng.sample(asks, 6)]
     sources = sorted({each.source for each in asks})
     return [serve, *own, *_bad_requests(rng, own, [home]), *_updates(rng, own, sources)]

@@ -68,7 +68,7 @@ def test_no_altered_call_ends_a_node(world, verb):
 def test_no_altered_update_ends_a_node(world, has_guardians):
     group = groups(world)["a"]
     spec = group.definition.spec
-    begin_request(world, "a", StartService("alone", encode(spec), 600.0))
+    begin_request(world, "a", StartService("alone", encode(spec), 600.0, guardians=1))
     world.run_for(SECOND)
     node = world.node("a")
     service = node.guarded.led(group.id) if has_guardians else node.services.view()[0]

@@ -37,5 +37,7 @@ def start_service(
         turns: The number of turns, or 0 for a service that does not end.
     """
     world.store(name, program)
-    body = StartService(service, msgspec.msgpack.encode(turn), every_ns / SECOND, turns)
+    body = StartService(
+        service, msgspec.msgpack.encode(turn), every_ns / SECOND, turns, guardians=1
+    )
     world.requests.ask(ClientRequest(name, body, f"`serve` of {service}"))

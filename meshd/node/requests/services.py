@@ -61,7 +61,12 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
             f"a saved state carries no request ids, so {name} applies a request again even if the "
             "earlier service has processed its id"
         )
-    has_guardians = request.guardians not in (msgspec.UNSET, 0, 1)
+    guardians = request.guardians or context.node.guarded.default_guardians(
+        spec, context.clock.now()
+    )
+    has_guardians = guardians != 1
+    if not (has_guardians or request.guardians):
+        warnings += _one_disk_warnings(context, name)
     if has_guardians or _may_be_guarded(context, name):
         warnings += yield from _check_namesakes(context, name, has_guardians=has_guardians)
         yield BEFORE_CHANGE
@@ -76,7 +81,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user, state=request.state
     )
     if has_guardians:
-        wanted = replace(wanted, guardians=request.guardians)
+        wanted = replace(wanted, guardians=guardians)
         context.node.guarded.check_start(wanted, context.clock.now())
     else:
         warnings += retirement_warnings(context, "the service ends with it", None)
@@ -86,6 +91,17 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         if group not in earlier:
             return (yield from _await_guardians(context, group, warnings))
     return RequestResult(warnings=tuple(warnings))
+
+
+def _one_disk_warnings(context: RequestContext, name: str) -> list[str]:
+    """Warn that a service gets no guardians. As for a job, a mesh of one node needs no warning."""
+    if all(node == context.me for node in context.node.router.directory.members):
+        return []
+    return [
+        f"{name} is on 1 disk, but should have 3 guardians: it is lost if this node is, because no "
+        "three nodes that can guard it stay in contact; use --guardians 3 to refuse that risk, or "
+        "--guardians 1 to accept it"
+    ]
 
 
 def admit_turn(context: RequestContext, spec: bytes, every_s: float) -> tuple[JobSpec, list[str]]:

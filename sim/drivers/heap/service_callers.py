@@ -144,6 +144,7 @@ class ServiceCallers:
     def _on_started(self, serve: Serve, answer: Answer) -> None:
         if isinstance(answer, ServiceReported):
             self._addresses[serve.name] = answer.address
+            self._watched.add(serve.name)  # It may have guardians by default.
         elif isinstance(answer, RequestRefusal) and answer.code not in UNDECIDED_CODES:
             self._starts[serve.name].remove(serve)
 

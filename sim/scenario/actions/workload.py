@@ -234,7 +234,9 @@ class Serve(PlacedAction, frozen=True, kw_only=True, tag="serve"):
     state_bytes: Annotated[int, Meta(ge=64, le=16_000_000)] | UnsetType = UNSET
     """Size of the service's state; 64 by default."""
     guardians: Literal[1, 3, 5, 7] | UnsetType = UNSET
-    """Number of nodes that replicate the state. With 3 or more, the service outlives `from`."""
+    """Number of nodes that replicate the state. With 3 or more, the service outlives `from`. The
+    default is 3 where three nodes stay in contact, and otherwise 1.
+    """
     answers: bool | UnsetType = UNSET
     """Whether the program answers each request with its position in the ledger, counted from 1."""
     turn_timeout_s: Annotated[float, Meta(gt=0, le=86_400)] | UnsetType = UNSET

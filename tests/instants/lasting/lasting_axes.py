@@ -149,7 +149,9 @@ FEATURES = {
             *(_action("publish", node, 8, name=f"raw/{node}") for node in _WORKERS),
         ]
     ),
-    "service": Feature([_action("serve", turns=3, every="2s", on=_WORKERS, state_bytes=70_000)]),
+    "service": Feature(
+        [_action("serve", turns=3, every="2s", on=_WORKERS, state_bytes=70_000, guardians=1)]
+    ),
     "model": Feature(
         [
             _action("serve-model", at_s=BEGIN_S - 1, on=_WORKERS),

@@ -50,9 +50,9 @@ async def remove_standing(mesh):
 async def serve(mesh, name="x", every_s=1.0, **keys):
     """Start a service that no node may run, so that its state stays as the row sets it."""
     spec = spec_of(placement=PlacementSpec(labels=("absent",)), **keys)
-    body = StartService(name, msgpack.encode(spec), every_s)
+    body = StartService(name, msgpack.encode(spec), every_s, guardians=1)
     return await mesh.ask(
-        "a", body, "/services", {"service": name, "spec": spec, "every_s": every_s}
+        "a", body, "/services", {"service": name, "spec": spec, "every_s": every_s, "guardians": 1}
     )
 
 

@@ -1,5 +1,7 @@
 """The guardians of a service are nodes that reach each other, or its start says otherwise."""
 
+from itertools import combinations
+
 import pytest
 
 from meshd.client import Job, Placement
@@ -22,12 +24,12 @@ def fleet(stations: int = 3, isl: str = "none", shell: str = "6/3/1") -> Simulat
     return Simulation(scenario, allow_commands=True)
 
 
-def start(mesh: Simulation, at: str, *nodes: str) -> dict:
-    """Start a counter of requests with three guardians, confined to `nodes` if there are any."""
+def start(mesh: Simulation, at: str, *nodes: str, guardians: int | None = 3) -> dict:
+    """Start a counter of requests, confined to `nodes` if there are any."""
     mesh.run_for("10s")
     command = ["sh", "-c", "read n; echo $((n + $#))", "sh"]
     counter = Job(command=command, placement=Placement(nodes=list(nodes)))
-    return mesh.client(at).start_service("count", counter, guardians=3, every_s=600)
+    return mesh.client(at).start_service("count", counter, guardians=guardians, every_s=600)
 
 
 def warns_of_majority(started: dict) -> bool:
@@ -89,3 +91,55 @@ def test_a_passing_node_completes_a_group_under_a_contact_plan_without_orbits():
         assert not warns_of_majority(start(mesh, "b"))
         mesh.run_for("3min")
         assert int(mesh.client("a").ask_service("count", "add")["text"]) == 1
+
+
+def cabled(names: str) -> Simulation:
+    cables = [{"between": list(pair)} for pair in combinations(names, 2)]
+    scenario = {"members": list(names), "cables": cables, "duration": "1h"}
+    return Simulation(scenario, allow_commands=True)
+
+
+def test_a_service_outlives_its_first_node_by_default():
+    with cabled("abc") as mesh:
+        assert start(mesh, "a", guardians=None)["warnings"] == []
+        mesh.client("a").ask_service("count", "add")
+        mesh.kill("a")
+        mesh.run_for("30s")
+        assert int(mesh.client("b").ask_service("count", "add")["text"]) == 2
+
+
+@pytest.mark.parametrize(
+    ("names", "guardians", "warnings"), [("a", None, 0), ("ab", None, 1), ("abc", 1, 0)]
+)
+def test_a_start_warns_of_one_disk_unless_it_is_asked_for_or_alone(names, guardians, warnings):
+    with cabled(names) as mesh:
+        started = start(mesh, "a", guardians=guardians)
+        assert started["guardians"] == []
+        assert ["is on 1 disk" in text for text in started["warnings"]] == [True] * warnings
+
+
+@pytest.mark.parametrize(("stations", "count"), [(2, 0), (3, 3)])
+def test_the_default_counts_no_passing_satellite(stations, count):
+    with fleet(stations) as mesh:
+        started = start(mesh, "Svalbard", guardians=None)
+        assert len(started["guardians"]) == count
+        assert any("is on 1 disk" in text for text in started["warnings"]) == (count == 0)
+
+
+@pytest.mark.parametrize("isl", ["plus-grid", "lattice"])
+def test_satellites_with_lasers_guard_a_service_of_a_station_by_default(isl):
+    scenario = {"constellation": "D:1200:55:168/12/1", "stations": ["Ankara"], "link": {"isl": isl}}
+    scenario["subset"] = {"satellites": [f"s-{p}-{n}" for p in (12, 1) for n in range(9, 14)]}
+    scenario["epoch"] = "2026-01-01T16:40:00Z"
+    with Simulation(scenario | {"duration": "10min"}, allow_commands=True) as mesh:
+        guardians = start(mesh, "Ankara", guardians=None)["guardians"]
+        assert [name.startswith("s-") for name in guardians] == [True] * 3
+
+
+def test_the_action_serve_has_the_same_default():
+    cables = [{"between": list(pair)} for pair in ("ab", "ac", "bc")]
+    serve = {"do": "serve", "at": "5s", "from": "a", "turns": 100, "estimate_s": 0.1}
+    scenario = {"members": list("abc"), "cables": cables, "timeline": [serve], "duration": "1min"}
+    with Simulation(scenario) as mesh:
+        mesh.run_for("15s")
+        assert set(mesh.client("b").service("service")["guardians"]) == set("abc")

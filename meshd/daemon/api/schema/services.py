@@ -27,8 +27,10 @@ class StartServiceRequest(Request, frozen=True):
     """
     every_s: float = 10.0
     """Interval between turns; at least 0.1 seconds. The maximum, 3155760000, means never."""
-    guardians: Annotated[int, Meta(ge=1, le=GUARDIANS_MAX)] = 1
-    """Number of nodes that replicate the state: 3, 5 or 7, or 1 for this daemon alone."""
+    guardians: Annotated[int, Meta(ge=1, le=GUARDIANS_MAX)] | None = None
+    """Number of nodes that replicate the state: 3, 5 or 7, or 1 for this daemon alone. If null,
+    it is 3 where three nodes stay in contact, and otherwise 1.
+    """
     state: str | None = None
     """Content id of an uploaded blob that is the first state. It carries no request ids."""
 

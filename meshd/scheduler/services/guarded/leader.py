@@ -42,7 +42,7 @@ from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import earliest
-from meshd.scheduler.services.guarded.group import ServiceGroup
+from meshd.scheduler.services.guarded.group import GUARDIANS_MIN, ServiceGroup
 from meshd.scheduler.services.guarded.groups import ServiceGroups
 from meshd.scheduler.services.guarded.outcomes import RequestOutcome, digest_of
 from meshd.scheduler.services.guarded.record import (
@@ -151,6 +151,11 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         return earliest(*looks, *(group.next_deadline() for group in self._groups.by_id.values()))
 
     # --- commands -------------------------------------------------------------------------------
+
+    def default_guardians(self, spec: JobSpec, now: Instant) -> int:
+        """Return the guardians of a service that names none: 3 if they stay in contact, else 1."""
+        can_replicate = self._groups.recruitment.has_steady_group(spec, GUARDIANS_MIN, now)
+        return GUARDIANS_MIN if can_replicate else 1
 
     def check_start(self, wanted: ServiceWanted, now: Instant) -> None:
         """Check that a service with guardians can be started here.

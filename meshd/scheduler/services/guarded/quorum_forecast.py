@@ -27,5 +27,5 @@ def quorum_warnings(router: Router, group: ServiceGroup, now: Instant) -> list[s
         f"{definition.name} has found no {majority} guardians that stay in contact with each "
         "other, so it will often lack a majority, and requests will then fail with no-quorum; "
         f"start it at one of {definition.guardians} stations that have slots and are linked on the "
-        "ground, or without guardians"
+        "ground, or with --guardians 1"
     ]

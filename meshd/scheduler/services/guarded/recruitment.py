@@ -55,6 +55,22 @@ class Recruitment:
         has_station = any(router.directory.satellite(node) is None for node in hosts)
         return not has_station or len(steady) + 1 < guardians
 
+    def has_steady_group(self, spec: JobSpec, guardians: int, now: Instant) -> bool:
+        """Return whether enough nodes that could guard a new service stay in contact.
+
+        One of them is this node, unless it is a station that would hand the service over.
+        """
+        router = self._router
+        until = contact_horizon(router, now)
+        in_orbit = self.belongs_in_orbit(spec, guardians, now)
+        is_grounded = in_orbit and router.directory.satellite(self._me) is None
+        ranked = self._ranked(spec, (), now if is_grounded else until, now)
+        able = (n for n in ranked if not in_orbit or router.directory.satellite(n) is not None)
+        hub = next(able, None) if is_grounded else self._me
+        if hub is None:
+            return False
+        return len(steady_guardians(router, hub, able, until, now)) + 1 >= guardians
+
     def admits(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a node's presence allows it to be invited, wherever it is at present."""
         return self._can_guard(definition.spec, node) and not self.is_grounded(definition, node)
