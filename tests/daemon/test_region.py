@@ -58,7 +58,7 @@ async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path:
         await fleet.release()
         services = home.api.services
         counted = [0]
-        await services.start(StartServiceRequest("count", COUNT, 20.0))
+        await services.start(StartServiceRequest("count", COUNT, 20.0, guardians=1))
         answer = await services.ask("count", AskServiceRequest("more", WITHIN_S))
         assert answer.text in ("1\n", "2\n")
         with patience.fail_after(WITHIN_S):

@@ -102,6 +102,7 @@ class Machine:
     def start_ledger(self, name: str, *options: str) -> None:
         """Start a ledger service whose region is the whole Earth."""
         place = ("--region", "London", "--radius-km", "20040", "--interval", "10m")
+        options = options or ("--guardians", "1")
         self.run("service", "run", name, *place, *options, program=("--", *LEDGER))
 
     def append(self, ledger: str, entry: str) -> list[str]:

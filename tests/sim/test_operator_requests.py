@@ -21,7 +21,7 @@ DRIVERS = [
 ]
 """The modules of the drivers that run in simulated time."""
 
-SERVE = {"do": "serve", "from": "a", "turns": 2, "every": "0.2s", "estimate_s": 0.1}
+SERVE = {"do": "serve", "from": "a", "turns": 2, "every": "0.2s", "estimate_s": 0.1, "guardians": 1}
 STANDING = {"do": "standing", "from": "a", "on": "b", "pattern": "x/*", "model_bytes": 100}
 
 

@@ -196,6 +196,7 @@ def post_letter():
 
 def show_unguarded_service():
     serve = 'do = "serve", at = "3s", from = "a", on = "c", every = "0.1s", estimate_s = 0.1'
+    serve += ", guardians = 1"
     show = 'do = "show-service", from = "b", at = "{}ms"'
     play(serve, *(show.format(at_ms) for at_ms in range(5_000, 6_000, 70)))
 

@@ -33,7 +33,7 @@ def test_a_service_without_a_region_leaves_a_node_on_which_it_fails(
     timeline = [fill | {"nodes": "c" if healthy == "b" else "b"}]
     if fails_at_first:
         timeline.append(fill | {"nodes": healthy, "for": "4s"})
-    timeline.append(SERVE | {"at": "2s", "on": ["b", "c"]})
+    timeline.append(SERVE | {"at": "2s", "on": ["b", "c"], "guardians": 1})
     cables = [{"between": ["a", node]} for node in "bc"]
     mesh = {"members": ["a", "b", "c"], "contacts": [], "cables": cables}
     outcome = run(tmp_path, "pass", duration="40s", timeline=timeline, **mesh)

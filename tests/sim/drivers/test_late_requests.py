@@ -56,7 +56,7 @@ def test_a_stop_that_has_timed_out_spares_a_successor(mesh):
 
 def test_a_paused_node_begins_only_the_changes_that_are_still_awaited(mesh):
     client = mesh.client("a")
-    client.start_service("desk", NOTES, every_s=600)
+    client.start_service("desk", NOTES, every_s=600, guardians=1)
     mesh.do("pause", nodes="a", lasting=10)
     resumed_s = mesh.now_s + 10
     abandon(

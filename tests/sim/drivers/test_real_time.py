@@ -283,7 +283,7 @@ async def _until(holds: Callable[[], bool]) -> None:
 @pytest.mark.extended
 @pytest.mark.long
 def test_only_the_service_whose_node_is_undrained_takes_turns() -> None:
-    keys = {"source": "b", "at": "6s", "every": "0.2s", "estimate_s": 0.1}
+    keys = {"source": "b", "at": "6s", "every": "0.2s", "estimate_s": 0.1, "guardians": 1}
     asked = scenario(
         "20s",
         Drain(nodes=("a", "c"), at="2s"),

@@ -224,7 +224,7 @@ CASES = {
     "applications": Case(
         LINE
         + timeline(
-            'at = "2s", do = "serve", from = "d", turns = 3, every = "3s"',
+            'at = "2s", do = "serve", from = "d", turns = 3, every = "3s", guardians = 1',
             'at = "3s", do = "serve-model", from = "a", on = ["b"], compute = "100ms"',
             'at = "5s", do = "stream", from = "a", to = "c", size_bytes = 5000',
             'at = "6s", do = "infer", from = "a", count = 10, rate_hz = 1.0',
