@@ -170,7 +170,9 @@ def test_a_retry_skips_an_attempt_of_which_only_results_are_left():
 
 @pytest.mark.long
 def test_a_service_goes_on_from_its_saved_state_with_new_ids():
-    world = run(Serve(source="a", at="2s", turns=6, every="2s"), BACKUP, restore("10s"))
+    world = run(
+        Serve(source="a", at="2s", turns=6, every="2s", guardians=1), BACKUP, restore("10s")
+    )
     [service] = world.hosts["a"].node.services.view()
     assert service.row.turn == 6
     assert set(world.shard_runs.values()) == {1}
