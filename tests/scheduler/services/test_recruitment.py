@@ -143,3 +143,14 @@ def test_the_action_serve_has_the_same_default():
     with Simulation(scenario) as mesh:
         mesh.run_for("15s")
         assert set(mesh.client("b").service("service")["guardians"]) == set("abc")
+
+
+def test_a_default_group_waits_for_a_third_node_whose_disk_is_full():
+    with cabled("abc") as mesh:
+        mesh.run_for("5s")
+        mesh.do("fill-disk", nodes="c", how="full", lasting=40)
+        (warning,) = start(mesh, "a", guardians=None)["warnings"]
+        assert "has not found its 3 guardians yet" in warning
+        mesh.run_for("2min")
+        assert int(mesh.client("b").ask_service("count", "add")["text"]) == 1
+        assert set(mesh.client("b").service("count")["guardians"]) == set("abc")
