@@ -110,7 +110,7 @@ class StandingReport(LastFieldOptional, frozen=True, array_like=True, tag="outco
     uncollected: Count = 0
     """Number of results that the member holds for the origin, including those in `outcomes`."""
     skipped: Count = 0
-    """Number of files that got no run, because the member's backlog was full."""
+    """Number of files that an earlier release has left out, because the backlog was full."""
     outcomes: Annotated[tuple[FileOutcome, ...], Meta(max_length=OUTCOMES_MAX)] = ()
     ordered: Count = 1
     """The version of the latest order that the member has received."""

@@ -46,8 +46,8 @@ from meshd.host.adapters.terminal import (
 from meshd.host.jobfiles.content import READ_BYTES, BlobSet, Content
 from protocols import cid as cids
 from protocols.bounds import FILE_BYTES_MAX
-from protocols.errors import InputError
-from protocols.manifest import MANIFEST_HEAD
+from protocols.errors import InputError, MeshError
+from protocols.manifest import MANIFEST_BYTES_MAX, MANIFEST_HEAD
 
 Cid = Annotated[
     str,
@@ -69,9 +69,8 @@ def put(
     """Store a file in the daemon and print its CID.
 
     The CID (content identifier) is a hash by which jobs and `meshd blob get` refer to the file. The
-    file is kept for 10 minutes and for as long as a job needs it; after that it may be deleted to
-    free space. A file over 1 GiB is stored in parts under one CID. Run the same command again to
-    resume an interrupted upload.
+    file stays until you release it with `meshd blob keep --drop`. A file over 1 GiB is stored in
+    parts under one CID. Run the same command again to resume an interrupted upload.
 
     Example: meshd blob put image.npy
     """
@@ -92,6 +91,8 @@ def put(
                 cid = blobs.add_in_parts(content) if is_manifest else blobs.add(content)
             with TransferProgress(quiet=json) as progress:
                 upload(client, blobs, progress.advance)
+    if not _pin(client, cid)["here"]:
+        raise MeshError("blob-missing", f"the daemon lost {file} before it was pinned; try again")
     stored: dict[str, Any] = {"cid": cid, "bytes": content.size}
     if json:
         print_json(stored)
@@ -192,23 +193,21 @@ def keep(
     drop: Annotated[
         bool,
         typer.Option(
-            "--drop", help="Unpin the blob, so that it can be deleted again when space is needed."
+            "--drop", help="Release the blob, so that it is deleted when its space is needed."
         ),
     ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Pin a blob so that the daemon never deletes it.
+    """Pin a blob so that the daemon never deletes it, or release it with --drop.
 
-    The pin survives restarts, and lasts until you remove it with --drop.
+    The pin survives restarts. `meshd blob put` pins its file too.
 
     Example: meshd blob keep bafkrei...
     """
     cids.check(cid, InputError)
     client = Client(home)
-    answer = client.post(f"/v1/blobs/{cid}/keep", kept=not drop)
-    for part in parts_of(client, cid) if answer["here"] else ():
-        answer["here"] &= client.post(f"/v1/blobs/{part.cid}/keep", kept=not drop)["here"]
+    answer = _unpin(client, cid) if drop else _pin(client, cid)
     if json:
         print_json(answer)
     elif drop:
@@ -217,6 +216,27 @@ def keep(
         print_status("kept")
     else:
         print_status("the store does not have it yet; it is kept from when it does")
+
+
+def _pin(client: Client, cid: str) -> dict[str, Any]:
+    """Pin a blob and its parts, and return the daemon's answer, in which "here" covers them all."""
+    answer: dict[str, Any] = client.post(f"/v1/blobs/{cid}/keep", kept=True)
+    for part in parts_of(client, cid) if answer["here"] else ():
+        answer["here"] &= client.post(f"/v1/blobs/{part.cid}/keep", kept=True)["here"]
+    return answer
+
+
+def _unpin(client: Client, cid: str) -> dict[str, Any]:
+    """Unpin a blob, and those of its parts that no other pinned file has."""
+    answer: dict[str, Any] = client.post(f"/v1/blobs/{cid}/keep", kept=False)
+    parts = {part.cid for part in parts_of(client, cid)} if answer["here"] else set()
+    for row in client.get("/v1/blobs") if parts else ():
+        is_kept = any(owner["kind"] == "kept" for owner in row["held_by"])
+        if is_kept and row["bytes"] <= MANIFEST_BYTES_MAX:
+            parts -= {part.cid for part in parts_of(client, row["cid"])}
+    for part_cid in sorted(parts):
+        answer["here"] &= client.post(f"/v1/blobs/{part_cid}/keep", kept=False)["here"]
+    return answer
 
 
 def ls(home: Home = None, json: Json = False) -> None:

@@ -20,7 +20,7 @@ _NAMES = """
     node-suspected not-exposed outputs-removed outputs-superseded outputs-withdrawn packet-arrived
     packet-dropped packet-lost plan record-from-future renewal-delivered request-failed
     request-refused resident-failed resident-rolled-back resident-state result-unfetched
-    results-evicted results-expired revoked row-set-aside service-answered service-committed
+    results-expired revoked row-set-aside service-answered service-committed
     service-exists service-stopped services-full sky-fetch-failed sky-mismatch
     sky-not-followed sky-rules sky-versions-dropped sky-versions-full standing-ended
     standing-expired standing-full standing-reset standing-result standing-result-lost

@@ -20,7 +20,7 @@ class OwnerKind(StrEnum):
     RESULT = "result"
     """A result that this node stores as a job's sink."""
     KEPT = "kept"
-    """A user's `meshd blob keep`."""
+    """A file that a user has stored with `meshd blob put`, or pinned with `meshd blob keep`."""
     SERVICE = "service"
     """The program of a service."""
     GUARDED_SERVICE = "guarded-service"

@@ -30,12 +30,16 @@ SUBJECTS = {
     "standing-reset": "a node of a standing job may have lost files or results",
     "standing-result-lost": "a result of a standing job was lost",
 }
-"""The start of the message for each code whose report only names what is affected."""
+"""The start of the message for each code whose report only names what is affected.
+
+Only nodes of the previous release report "standing-expired" and "standing-full".
+"""
 
 _MAKE_ROOM = (
-    "let standing jobs remove their files (--remove-files), delete published files (meshd file rm) "
-    "or results that you have saved (meshd job rm), or set a retention (--files-max-age, "
-    "--results-max-age); meshd disk on the node shows what uses the space"
+    "let standing jobs remove their files (--remove-files) and collect their results, delete "
+    "published files (meshd file rm) or results that you have saved (meshd job rm), or set a "
+    "retention (--files-max-age, --results-max-age); meshd disk on the node shows what uses the "
+    "space"
 )
 """Advice for a node that lacks room in its blob store."""
 

@@ -69,7 +69,7 @@ REPORTED_STATES = {
 class JobDurability(Invariant):
     """Checks that everything a node reports about a job is already on that node's disk."""
 
-    effect_triggers = (ReportJob, Note)
+    effect_triggers = (ReportJob,)
 
     def __post_init__(self) -> None:
         self._offered_at: dict[tuple[int, JobId, int], tuple[int, int]] = {}
@@ -80,15 +80,6 @@ class JobDurability(Invariant):
     def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, ReportJob):
             self._report(host, effect)
-        elif isinstance(effect, Note) and effect.code == "standing-expired":
-            self._forget_deleted_tasks(host)
-
-    def _forget_deleted_tasks(self, host: Host) -> None:
-        """Free the ids of deleted tasks, which an expired standing job reuses when it returns."""
-        live = {job for duty in host.running.standing_member.view() for job in duty.running}
-        for key in list(self._offered_at):
-            if key[0] == host.index and is_task(key[1]) and key[1] not in live:
-                del self._offered_at[key]
 
     def _report(self, host: Host, report: ReportJob) -> None:
         job = report.job

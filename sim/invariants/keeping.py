@@ -32,7 +32,6 @@ from meshd.network.letters.outbox import LETTER_ROW
 from meshd.routing.clocks import CORRECTION_MAX_NS
 from meshd.routing.steady_clock import DOWNTIME_MAX_NS, PROBATION_NS, SAVE_NS
 from meshd.scheduler.jobs.states import RESULT_ROW
-from meshd.scheduler.standing import member
 from meshd.scheduler.standing.duty import ORDER_ROW
 from meshd.scheduler.standing.origin_rows import (
     COLLECTED_ROW,
@@ -238,7 +237,7 @@ class DataKeeping(Invariant):
             is_due = self._may_drop_result(host, key, step, now)
         elif key.startswith(ORDER_ROW.prefix):
             reasons = (each.fields.get("reason") for each in step.effects if type(each) is Note)
-            is_due = "orphaned" not in reasons or held.has_aged(key, member.ORPHANED_NS, now)
+            is_due = not {"removed", "revoked", "stopped"}.isdisjoint(reasons)
         elif key.startswith(STANDING_JOB_ROW.prefix):
             is_due = any(type(each) is StandingJobRemoved for each in _orders(host, step))
         else:

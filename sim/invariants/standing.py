@@ -79,7 +79,7 @@ class StandingResults(Invariant):
             new = [file for file in new if steady.latest(file.published_at) >= order.since]
         kept = [file for file in self._in_doubt.pop(key, ()) if files.get(file.name) == file]
         for file in (*kept, *new):
-            if not matches(order.pattern, file.name) or duty.row.stopped or duty.row.skipped:
+            if not matches(order.pattern, file.name) or duty.row.stopped:
                 continue
             has_task = duty.task_id(host.id, file) in duty.published
             if file in files.in_doubt or file.copy == SECOND_COPY:

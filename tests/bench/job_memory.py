@@ -57,7 +57,6 @@ LOWERED = {
     "scheduler/jobs/guardian/replicator.py": {"ENDED_REPLICAS_MAX": SMALL_BOUND},
     "scheduler/jobs/job_ids.py": {"PARSED_IDS_MAX": SMALL_BOUND},
     "scheduler/jobs/ledger.py": {"LEDGER_ENTRIES_MAX": SMALL_BOUND},
-    "scheduler/jobs/sink/sink.py": {"RESULTS_MAX": "256"},
     "scheduler/placement/broker.py": {"EXPLANATIONS_MAX": SMALL_BOUND},
     "scheduler/placement/estimates.py": {"SORTS_MAX": SMALL_BOUND},
     "scheduler/placement/messenger.py": {"ANSWERS_MAX": SMALL_BOUND},
@@ -94,7 +93,8 @@ def levels(folder: Path, counts: Sequence[int]) -> Iterator[dict[str, object]]:
     The daemons take turns to run the jobs, of which every fourth has guardians. For each job, a
     service with guardians gets two requests. A resident program keeps failing on every daemon.
     """
-    with line(folder, 3, "--allow-command", tree=_lowered_tree(folder / "tree")) as daemons:
+    flags = ("--allow-command", "--results-max-age", "10s")
+    with line(folder, 3, *flags, tree=_lowered_tree(folder / "tree")) as daemons:
         daemons.client(2).post("/v1/connect", address=daemons.facts[0]["addresses"][0])
         meshes = [Mesh(daemons.home(number)) for number in range(3)]
         star = Star(folder)

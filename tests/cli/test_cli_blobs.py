@@ -9,7 +9,9 @@ from unittest.mock import ANY
 
 import pytest
 
+from meshd.client.connection import Client
 from protocols.cid import cid_of
+from protocols.manifest import FilePart, encode_manifest
 from tests.cli.conftest import MESHD, Homes, meshd
 
 ABSENT = cid_of(b"nobody put this")
@@ -32,6 +34,30 @@ def test_a_stored_file_is_fetched_by_its_cid(daemons: Homes, tmp_path: Path, dat
     assert sorted(path.name for path in tmp_path.iterdir()) == ["in", "out"]
     rows = meshd("blob", "ls", "--json", home=daemons["dave"]).json
     assert {"cid": cid_of(data), "bytes": len(data), "kept": True, "held_by": ANY} in rows
+
+
+@pytest.mark.long
+def test_a_stored_file_is_pinned_until_it_is_released_and_spares_a_shared_part(
+    daemons: Homes, tmp_path: Path
+) -> None:
+    home = daemons["dave"]
+    client = Client(home)
+
+    def kept() -> set[str]:
+        rows = client.get("/v1/blobs")
+        return {row["cid"] for row in rows for each in row["held_by"] if each["kind"] == "kept"}
+
+    before = kept()
+    # A file that looks like a manifest is stored as the one part of a real manifest.
+    data = encode_manifest([FilePart(cid_of(os.urandom(8)), 8)])
+    (tmp_path / "in").write_bytes(data)
+    first = meshd("blob", "put", str(tmp_path / "in"), home=home).out.strip()
+    assert kept() - before == {first, cid_of(data)}
+    second = client.put_blob(encode_manifest([FilePart(cid_of(data), len(data))] * 2))
+    assert meshd("blob", "keep", "--drop", first, home=home).code == 0
+    assert kept() - before == {second, cid_of(data)}
+    assert meshd("blob", "keep", "--drop", second, home=home).code == 0
+    assert kept() == before
 
 
 @pytest.mark.long

@@ -54,7 +54,7 @@ async def test_the_advice_names_no_missing_log_and_no_job_for_an_upload(group: D
     assert await advice_for("logs") == {""}
     (a.home / "daemon.log.1").write_text("earlier")
     assert await advice_for("logs") == {"", "delete daemon.log.1"}
-    await run_sync(Client(a.home).put_blob, os.urandom(20_480))
+    await run_sync(lambda: Client(a.home).put_blob(os.urandom(20_480), temporary=True))
     assert await advice_for("programs-and-inputs") == {"freed within 10 minutes"}
 
 

@@ -12,14 +12,14 @@ from msgspec.structs import replace
 
 from meshd.cli.usage import as_csv
 from meshd.daemon.api.auth import Capability, CapabilityBounds, grant
-from meshd.daemon.api.schema.jobs import ResultRequest, SubmitJobRequest
+from meshd.daemon.api.schema.jobs import SubmitJobRequest
 from meshd.daemon.api.schema.usage import UsageRequest
 from meshd.daemon.daemon import Daemon
 from meshd.host.config import Config
 from meshd.orbits.sky.regions import find_region
 from meshd.scheduler.jobs import ledger
 from protocols.client import Permit, Submit
-from protocols.errors import InputError, NotFound
+from protocols.errors import InputError
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from tests import patience
 from tests.daemon import operator_meshes
@@ -104,16 +104,3 @@ async def test_a_client_is_held_to_its_regions_and_entered_with_its_capability(
     assert one.submitter.startswith("12D3KooW")
     assert one.capability == Capability.read(token, (acme.id,)).id
     assert (two.submitter, two.capability) == ("local", None)
-
-
-async def test_a_full_sink_takes_new_results_and_says_which_it_has_evicted(
-    group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("meshd.scheduler.jobs.sink.sink.RESULTS_MAX", 3)
-    a = await group.up("a", Config(name="a", allow_command=True))
-    await run_job(a, "one")
-    await run_job(a, "two")
-    assert len(a.api.jobs.result("two", ResultRequest())) == 2
-    with pytest.raises(NotFound, match="the results of one are no longer here"):
-        a.api.jobs.result("one", ResultRequest())
-    assert (await a.api.usage.usage(UsageRequest())).totals.receipts == 4

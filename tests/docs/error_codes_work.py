@@ -126,8 +126,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Wait for it with `meshd job watch`.",
         ),
         "results-evicted": (
-            "The results were removed or lost with the sink's disk, or the sink was full and "
-            "deleted those of its oldest jobs.",
+            "The results were removed, or lost with the sink's disk.",
             "Run the job again under a new id, and save its results sooner.",
         ),
         "result-elsewhere": (
@@ -536,8 +535,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Start the program from a node of the same operator.",
         ),
         "standing-full": (
-            "A node has its maximum number of standing jobs, or of one job's waiting files.",
-            "Remove a standing job with `meshd standing rm`, or let its program keep up.",
+            "A node has its maximum number of standing jobs, or one that matches a new file has a "
+            "full backlog or a silent submitter.",
+            "Remove a standing job with `meshd standing rm`, let its submitter collect the "
+            "results, or revoke a submitter that is lost.",
         ),
         "request-refused": (
             "A service has too many unanswered requests. Or an update was overtaken by another, or "

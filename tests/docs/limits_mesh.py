@@ -120,7 +120,9 @@ BLOBS = (
         "bytes",
         "blob-too-large",
     ),
-    Limit("blobs pinned with `meshd blob keep`", "meshd.network.blobs:KEPT_MAX", "", "kept-full"),
+    Limit(
+        "blobs that users have stored or pinned", "meshd.network.blobs:KEPT_MAX", "", "kept-full"
+    ),
     Limit(
         "depth of a resident program's subfolders in a backup, which warns of deeper ones",
         "meshd.host.backup:FOLDER_DEPTH_MAX",

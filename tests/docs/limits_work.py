@@ -181,6 +181,12 @@ JOBS = (
         "standing-full",
     ),
     Limit(
+        "percentage of a node's blob store that those may take",
+        "meshd.scheduler.standing:BACKLOG_PERCENT_MAX",
+        "",
+        "standing-full",
+    ),
+    Limit(
         "repeated runs of a standing job's file because of damage",
         "meshd.scheduler.standing:DAMAGES_MAX",
         "",

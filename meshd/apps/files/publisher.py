@@ -25,7 +25,7 @@ from protocols.errors import InputError, MeshError
 from protocols.files import PublishedFile
 from protocols.types import Cid
 
-NO_ROOM = ("files-full", "store-full", "disk-full")
+NO_ROOM = ("files-full", "store-full", "disk-full", "standing-full")
 """The error codes of a file that can be published once other data has been removed."""
 
 RELEASE_S = 1.0
@@ -54,13 +54,15 @@ def check_room(context: DaemonContext, name: str, size: int, cid: Cid | None = N
     """Check that a file of `size` bytes, with the content `cid` if known, is within the limits.
 
     Raises:
-        MeshError: "blob-too-large" or "files-full".
+        MeshError: "blob-too-large", "files-full" or "standing-full".
     """
     files = context.node.files
     code = files.refusal(name, size, cid)
     if code == "blob-too-large":
         message = f"{name} has more than {BLOB_BYTES_MAX:,} bytes; publish it in several pieces"
         raise InputError(code, message)
+    if code == "standing-full":
+        raise MeshError(code, f"no room for {name}: {files.standing_fault(name, size, cid)}")
     if code != "files-full":
         return
     if 0 < files.bytes_max < footprint(size):

@@ -85,7 +85,8 @@ class FilesApi(Application):
         """Publish the request body under a name, and return once it is on disk.
 
         Raises:
-            MeshError: "bad-file-name", "blob-too-large", "files-full", "store-full" or "disk-full".
+            MeshError: "bad-file-name", "blob-too-large", "files-full", "standing-full",
+                "store-full" or "disk-full".
         """
         try:
             return self._own_info(await publish(self._context, request.name, chunks))

@@ -11,9 +11,10 @@ from typing import Literal
 
 import trio
 
-from meshd.core import BlobFailed, BlobKept, BlobStored, BlobWanted, OwnerKind
+from meshd.core import BlobFailed, BlobKept, BlobStored, BlobWanted, Note, OwnerKind
 from meshd.core.ports import BlobUnreadable
 from meshd.core.storage import DAMAGED
+from meshd.daemon.access.decision import current_principal
 from meshd.daemon.api.http import Download
 from meshd.daemon.api.schema import (
     BlobInfo,
@@ -23,6 +24,7 @@ from meshd.daemon.api.schema import (
     MissingBlobs,
     NodeRequest,
     PrepareBlobsRequest,
+    PutBlobRequest,
     StoredBlob,
 )
 from meshd.daemon.context import DaemonContext
@@ -102,6 +104,18 @@ class BlobsApi:
             total = sum(request.unhashed) + sum(sizes[cid] for cid in missing)
             await trio.to_thread.run_sync(self._store.make_room, total)
         return MissingBlobs(list(missing))
+
+    async def store(self, chunks: AsyncIterator[bytes], request: PutBlobRequest) -> StoredBlob:
+        """Store a user's upload, and pin it unless it is temporary or the user could not unpin it.
+
+        Raises:
+            MeshError: An error of `put`, or "kept-full".
+        """
+        stored = await self.put(chunks)
+        principal = current_principal.get()
+        if not request.temporary and (principal.is_owner or "manage" in principal.rights):
+            await self._pin(BlobKept(Cid(stored.cid), kept=True, until_used=True))
+        return stored
 
     async def put(self, chunks: AsyncIterator[bytes], expected: Cid | None = None) -> StoredBlob:
         """Store a stream of bytes as a blob and return its CID and size.
@@ -196,11 +210,22 @@ class BlobsApi:
             MeshError: "kept-full" if the maximum number of blobs is already pinned.
         """
         name = cids.check(cid, InputError)
-        kept = request.kept
-        await self._driver.submit(BlobKept(name, kept))
-        if (name in self._context.node.blobs.pins.kept()) != kept:
-            raise MeshError("kept-full", "the limit of kept blobs is reached; drop another first")
-        return KeepBlobAnswer(cid=name, kept=kept, here=self._store.has(name))
+        await self._pin(BlobKept(name, request.kept))
+        return KeepBlobAnswer(cid=name, kept=request.kept, here=self._store.has(name))
+
+    async def _pin(self, request: BlobKept) -> None:
+        """Pin or unpin a blob, and return once that is on disk."""
+
+        def is_refusal(note: Notification) -> bool:
+            if not isinstance(note, Note) or note.code != "kept-full":
+                return False
+            return note.fields["cid"] == request.cid
+
+        with self._driver.subscribe(is_refusal) as refusals:
+            await self._driver.submit(request)
+        if list(refusals.drain()):
+            message = "the limit of kept blobs is reached; release some: meshd blob keep --drop CID"
+            raise MeshError("kept-full", message)
 
     # --- fetches --------------------------------------------------------------------------------
 

@@ -182,8 +182,7 @@ class JobResults:
                 cause = diagnose_following(self._context, view) or "no result"
                 raise MeshError("job-failed", f"{name} {describe_end(view)}: {cause}{some}")
             if view is not None and view.row.status is JobStatus.COMPLETED:
-                message = f"the results of {name} are no longer here: "
-                message += "they were removed, or a full sink has evicted them"
+                message = f"the results of {name} are no longer here: they were removed or lost"
                 raise NotFound("results-evicted", f"{message}; {RESUBMIT}")
             message = f"{name} is not finished: {len(outputs)} of {total} shards are here"
             raise MeshError("not-finished", message)

@@ -15,6 +15,19 @@ OwnerKey: TypeAlias = Any
 STORED_KINDS = frozenset((OwnerKind.FILE, OwnerKind.RESULT, OwnerKind.STAGED))
 """The kinds of owners that exist only once their blobs are stored, so an absent blob is lost."""
 
+WORK_KINDS = frozenset(
+    (
+        OwnerKind.JOB,
+        OwnerKind.SERVICE,
+        OwnerKind.GUARDED_SERVICE,
+        OwnerKind.STANDING_JOB,
+        OwnerKind.RESIDENT,
+        OwnerKind.MODEL,
+        OwnerKind.EXECUTOR,
+    )
+)
+"""The kinds of owners for which clients upload blobs."""
+
 
 class Holds:
     """The blobs that each owner needs, and the owners of each blob.
@@ -29,7 +42,9 @@ class Holds:
 
     Attributes:
         owners: The keys of each held blob's owners by kind. Callers must not modify it.
-        changed: The blobs that have got their first owner or lost their last in this event.
+        changed: The blobs that have got their first owner or lost their last in this event, and
+            those of `unused` that work has taken.
+        unused: The uploads that are kept only until work holds them.
         lost: The held blobs that were stored once, and have been damaged or have vanished.
         sources: For a kind, the function that returns the nodes with copies of an owner's blobs.
         states: The name of the service of each held blob that is one of its states.
@@ -42,6 +57,7 @@ class Holds:
         self._cids: dict[OwnerKind, dict[OwnerKey, tuple[Cid, ...]]] = {}
         self.owners: dict[Cid, dict[OwnerKind, dict[OwnerKey, None]]] = {}
         self.changed: dict[Cid, None] = {}
+        self.unused: set[Cid] = set()
         self.lost: set[Cid] = set()
         self.sources: dict[OwnerKind, Callable[[OwnerKey], Iterable[NodeId | None]]] = {}
         self.states: dict[Cid, str] = {}
@@ -87,6 +103,8 @@ class Holds:
         for cid in needed:
             if cid not in owners:
                 owners[cid] = {}
+                self.changed[cid] = None
+            elif cid in self.unused and kind in WORK_KINDS:
                 self.changed[cid] = None
             owners[cid].setdefault(kind, {})[key] = None
             if kind in STORED_KINDS and cid not in self._stored:

@@ -10,13 +10,13 @@ from meshd.core import Effect, Note, OpenBlob, OwnerKind, Persist, ReleaseBlob, 
 from meshd.core.blob_ledger import footprint
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.storage import DAMAGED
-from meshd.network.blobs.holds import Holds
+from meshd.network.blobs.holds import WORK_KINDS, Holds
 from meshd.routing.steady_clock import SteadyClock
 from protocols.cid import cid_of
 from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
 
-KEPT_MAX = 1_024
-"""Maximum number of blobs that users may pin permanently with `meshd blob keep`."""
+KEPT_MAX = 100_000
+"""Maximum number of blobs that users may pin with `meshd blob put` and `meshd blob keep`."""
 
 IDLE_NS = 600 * SECOND
 """Grace period after which a blob that nothing has held is released for eviction.
@@ -35,6 +35,9 @@ RECENT_CONTENTS = 16
 
 KEPT_ROW = RowKind("blob/", bytes, RowPolicy.DATA)
 """The stored rows that mark the blobs that a user has pinned."""
+
+UNTIL_USED = b"until-used"
+"""The value of such a row if the pin ends once work holds the blob. Other rows are empty."""
 
 REPAIR_AGAIN_NS = HOUR
 """Minimum time between two unrequested repairs of a blob, for a disk may damage every copy."""
@@ -122,9 +125,9 @@ class PinSet:
     def kept_count(self) -> int:
         return len(self.holds.of_kind(OwnerKind.KEPT))
 
-    def kept(self) -> tuple[Cid, ...]:
-        """Return the sorted CIDs of the blobs that a user has asked to keep."""
-        return tuple(sorted(self.holds.of_kind(OwnerKind.KEPT)))
+    def is_kept(self, cid: Cid) -> bool:
+        """Return whether a user has asked to keep a blob."""
+        return cid in self.holds.of_kind(OwnerKind.KEPT)
 
     def take_byte_hops(self, cid: Cid) -> int:
         """Return and clear the cost of fetching a blob, in bytes times links crossed; 0 if none."""
@@ -136,9 +139,10 @@ class PinSet:
         return byte_hops
 
     def restore(self, started: Started, now: Instant) -> None:
-        rows = [key for key, _ in started.rows if key.startswith(KEPT_ROW.prefix)]
-        for cid in (Cid(key.removeprefix(KEPT_ROW.prefix)) for key in rows):
-            self.holds.declare(OwnerKind.KEPT, cid, [cid])
+        for name, value in KEPT_ROW.read(started.rows):
+            self.holds.declare(OwnerKind.KEPT, name, [Cid(name)])
+            if value == UNTIL_USED:
+                self.holds.unused.add(Cid(name))
         self._pins.update(dict.fromkeys(started.blobs))
         idle = (cid for cid in self._pins if cid not in self.holds)
         self._idle_until = OrderedDict.fromkeys(idle, self._steady.read(now) + IDLE_NS)
@@ -171,7 +175,8 @@ class PinSet:
         """End the grace period of a blob whose owners have changed, and release it if unheld."""
         if cid in self.holds.owners:
             self._idle_until.pop(cid, None)
-            return []
+            is_used = cid in self.holds.unused and WORK_KINDS.intersection(self.holds.owners[cid])
+            return self.keep(cid, is_kept=False) if is_used else []
         effects = self._cache_state(cid) if cid in self.holds.states else []
         if cid in self._pins or cid in self.holds.lost:
             self._forget(cid)
@@ -233,13 +238,23 @@ class PinSet:
         """Return the node from which a blob was fetched in this run, if any."""
         return self._provenance[cid].source if cid in self._provenance else None
 
-    def keep(self, cid: Cid, *, is_kept: bool) -> list[Effect]:
-        """Begin or end a user's persistent hold on a blob, which need not be stored here yet."""
-        if is_kept == (cid in self.holds.of_kind(OwnerKind.KEPT)):
+    def keep(self, cid: Cid, *, is_kept: bool, until_used: bool = False) -> list[Effect]:
+        """Begin or end a user's persistent hold on a blob, which need not be stored here yet.
+
+        Args:
+            until_used: Whether a new hold ends once work takes the blob. It shortens no other.
+        """
+        unused = self.holds.unused
+        was_kept = self.is_kept(cid)
+        if is_kept == was_kept and (until_used or cid not in unused):
             return []
-        if is_kept and self.kept_count >= KEPT_MAX:
+        if not was_kept and self.kept_count >= KEPT_MAX:
             return [Note("kept-full", {"cid": cid, "max": KEPT_MAX})]
         self.holds.declare(OwnerKind.KEPT, cid, [cid] if is_kept else [])
+        if is_kept and until_used:
+            unused.add(cid)
+            return [Persist(KEPT_ROW.prefix + cid, UNTIL_USED)]
+        unused.discard(cid)
         return [Persist(KEPT_ROW.prefix + cid, b"" if is_kept else None)]
 
     def next_deadline(self) -> Instant | None:

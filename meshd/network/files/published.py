@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice, takewhile
 from typing import Literal, NamedTuple
 
@@ -113,7 +113,10 @@ class PublishedFiles:
         limits = (int(STORE_SHARE_MAX * store_bytes), retention.size_bytes)
         self.bytes_max = min(filter(None, limits), default=0)
         """The disk space that the files may take, or 0 if there is no limit."""
+        self.store_bytes = store_bytes
         self.retention = retention
+        self.backlog_fault: Callable[[str, int], str] = lambda name, size: ""
+        """Returns why a standing job cannot take a new file of some name and size, or ""."""
         self.in_doubt: set[PublishedFile] = set()
         """The outputs of jobs that may yet be withdrawn. `UnsettledPublications` maintains it."""
         self.is_advertised = False
@@ -284,7 +287,18 @@ class PublishedFiles:
             return "bad-file-name"
         if size > BLOB_BYTES_MAX:
             return "blob-too-large"
-        return "" if self.has_room([NewFile(name, cid, size)]) else "files-full"
+        if not self.has_room([NewFile(name, cid, size)]):
+            return "files-full"
+        return "standing-full" if self.standing_fault(name, size, cid) else ""
+
+    def standing_fault(self, name: str, size: int, cid: Cid | None) -> str:
+        """Return why a file must wait for a standing job, or "" if it need not.
+
+        A file that is published again needs no task. Without a CID, `size` is that of its start.
+        """
+        earlier = self.get(name) if self.is_own(name) else None
+        may_be_same = earlier and (earlier.cid == cid if cid else size <= earlier.size)
+        return "" if may_be_same else self.backlog_fault(name, size)
 
     def has_room(self, files: Iterable[AnyFile]) -> bool:
         """Return whether these files can be added, once the retention has made room for them."""

@@ -73,8 +73,6 @@ INCIDENTS = (
     "blob-damaged",
     "file-lost",
     "file-refused",
-    "standing-expired",
-    "standing-full",
     "standing-reset",
     "standing-result-lost",
 )

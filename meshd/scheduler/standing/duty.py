@@ -26,6 +26,7 @@ class OrderRow(msgspec.Struct, frozen=True, array_like=True):
     """The order whose program runs."""
     stopped: bool = False
     skipped: int = 0
+    """Number of files that an earlier release has left out, because the backlog was full."""
     successor: StandingOrder | None = None
     """A later order, which takes over once all blobs of its program have arrived."""
     accepted_at: Instant = 0
@@ -66,6 +67,12 @@ class Duty:
     row: OrderRow
     heard_at: Instant
     """Steady time of the origin's latest message, or of this node's start."""
+    is_orphaned: bool = False
+    """Whether the origin has been silent for so long that the job takes no further files."""
+    sizes: dict[JobId, int] = field(default_factory=dict)
+    """The disk space that each task holds, for its file or for its result."""
+    size_bytes: int = 0
+    """The sum of `sizes`."""
     published: dict[JobId, Instant] = field(default_factory=dict)
     """The time of each task's file, oldest first, until the origin has collected its result."""
     queued: OrderedDict[JobId, FileOutcome] = field(default_factory=OrderedDict)
@@ -155,6 +162,11 @@ class Duty:
         self.published[task.task] = task.published_at
         if is_late:  # The output of a job is taken only when it is settled.
             self.published = dict(sorted(self.published.items(), key=lambda each: each[1]))
+
+    def set_size(self, task: JobId, size_bytes: int) -> None:
+        self.size_bytes += size_bytes - self.sizes.pop(task, 0)
+        if size_bytes:
+            self.sizes[task] = size_bytes
 
     def add_result(self, outcome: FileOutcome) -> None:
         (self.urgent if outcome.urgent else self.routine)[outcome.task] = outcome

@@ -8,7 +8,7 @@ therefore costs a row and a blob, but no lease and no timer.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import islice
 
 from msgspec import UNSET, msgpack
@@ -20,11 +20,11 @@ from meshd.core import (
     JobCancelled,
     JobForgotten,
     JobSubmitted,
-    Note,
     OpenBlob,
     OwnerKind,
     ReportJob,
 )
+from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.files.published import REPAIR_WAIT_NS
@@ -44,9 +44,10 @@ FILE_VARIABLE = "MESHD_FILE"
 """The environment variable that tells a standing job's program the name of its input."""
 
 BACKLOG_MAX = 65_536
-"""Maximum number of files and uncollected results of one standing job on one node.
+"""Number of files and uncollected results of one standing job on one node that fill its backlog.
 
-Further files are skipped, and the origin is told their number.
+The node then refuses new files that match. Those that it has already accepted, such as the outputs
+of a job that are not settled yet, still get their tasks.
 """
 
 START_RETRY_NS = MINUTE
@@ -55,7 +56,7 @@ START_RETRY_NS = MINUTE
 TASK_DEADLINE_S = 604_800.0
 """Shortest deadline of the job for one file, which is a week, since it may wait for power."""
 
-NO_ROOM = ("store-full", "disk-full", "store-failed")
+NO_ROOM = ("store-full", "disk-full", "sink-full", "store-failed")
 """The codes of a run whose result could not be stored at present. Its task waits and runs again."""
 
 ROOM_BACKOFF = Backoff(10 * SECOND, 30 * MINUTE)
@@ -126,24 +127,26 @@ class Tasks:
         self._hold(duty, task.task, cids)
         return []
 
-    def _hold(self, duty: Duty, task: JobId, cids: Iterable[Cid]) -> None:
+    def _hold(self, duty: Duty, task: JobId, cids: Collection[Cid]) -> None:
         """Declare what a task needs: its file until it has an outcome, and then its result."""
         self._blobs.holds.declare(OwnerKind.TASK, (duty.row.order.job, task), cids)
+        sizes = self._blobs.pins.sizes
+        duty.set_size(task, sum(footprint(sizes[cid]) for cid in cids if cid in sizes))
 
     def forget(self, duty: Duty, task: JobId) -> Effect:
         """Release a task's blobs, and return the deletion of its row."""
         self._hold(duty, task, ())
         return duty.forget(task)
 
+    def is_full(self, duty: Duty) -> bool:
+        """Return whether a job has so many tasks that new files must be refused."""
+        return len(duty.published) >= BACKLOG_MAX
+
     def enqueue(self, duty: Duty, file: PublishedFile, now: Instant) -> list[Effect]:
-        """Add the task for a matching file, unless it exists or the backlog is full."""
+        """Add the task for a matching file, unless it exists."""
         name = duty.task_id(self._me, file)
         if name in duty.published:
             return []
-        if len(duty.published) >= BACKLOG_MAX:
-            duty.row = replace(duty.row, skipped=duty.row.skipped + 1)
-            fields = {"job": duty.row.order.job, "file": file.name}
-            return [duty.persist(), Note("standing-full", dict(fields))]
         dated_at = file.dated_at or 0
         task = FileOutcome(name, file.name, file.cid, file.published_at, dated_at=dated_at)
         duty.add_task(task)

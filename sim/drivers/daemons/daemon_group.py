@@ -336,7 +336,7 @@ class LocalDaemonGroup:
         store = partial(_store, daemon)
         action = command.action
         refusal = daemon.node.files.refusal
-        if refusal(action.name, action.size_bytes) == "files-full":
+        if refusal(action.name, action.size_bytes) in ("files-full", "standing-full"):
             return False
         try:
             event = stored_file(seed, action, store, self.now)
@@ -345,7 +345,7 @@ class LocalDaemonGroup:
                 raise
             return False
         daemon.driver.post(event)
-        return True
+        return not refusal(event.name, event.size, event.cid)
 
     # --- queries --------------------------------------------------------------------------------
 

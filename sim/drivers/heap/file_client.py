@@ -45,8 +45,9 @@ class FileClient:
         if host.node is None or host.blobs.full or is_sick(host.disk.sickness):
             return ""
         files = host.node.files
-        if files.refusal(action.name, action.size_bytes) == "files-full":
-            return self._refuse(host, action, "files-full")
+        code = files.refusal(action.name, action.size_bytes)
+        if code in ("files-full", "standing-full"):
+            return self._refuse(host, action, code)
         if files.displaces(action.name, action.size_bytes):
             world.inject(host, FileExpected(action.name, action.size_bytes))
             world.run_until(world.now)
@@ -54,6 +55,8 @@ class FileClient:
             event = stored_file(world.seed, action, partial(world.store, host.name), world.now)
         except NoRoomError as error:
             return self._refuse(host, action, error.code)
+        if files.standing_fault(event.name, event.size, event.cid):  # It is a new version.
+            return self._refuse(host, action, "standing-full")
         self._contents.setdefault((host.name, event.name), []).append((event.cid, action.urgent))
         world.inject(host, event)
         world.run_until(world.now)  # A crash at this instant must not undo what was acknowledged.

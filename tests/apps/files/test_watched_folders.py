@@ -310,6 +310,22 @@ async def test_a_retention_makes_room_in_a_store_that_holds_only_one_file(group,
     await until(lambda: list(contents(daemon)) == ["c"])
 
 
+@pytest.mark.long
+async def test_a_file_that_a_standing_job_cannot_take_stays_and_holds_up_no_other(daemon, camera):
+    full = {"image"}
+    daemon.node.files.backlog_fault = lambda name, size: "it is full" if name in full else ""
+    take(camera, "image", b"small")
+    take(camera, "log", b"larger, and later in the queue")
+    with pytest.raises(MeshError, match="no room for image: it is full"):
+        await publish(daemon.context, "image", stream(b"small"))
+    watch(daemon, camera, move=True)
+    await until(lambda: pending(daemon) == {"image": "standing-full"})
+    assert list(contents(daemon)) == ["log"] and (camera / "image").exists()
+    full.clear()
+    await until(lambda: not pending(daemon))
+    assert contents(daemon)["image"] == b"small" and not (camera / "image").exists()
+
+
 async def test_a_watch_leaves_room_for_the_results_of_waiting_files(daemon):
     duty = SimpleNamespace(waiting=1)
     member = SimpleNamespace(view=lambda: (duty,))

@@ -10,6 +10,7 @@ from meshd.core import (
     BlobKept,
     BlobOpened,
     BlobRejected,
+    BlobsHeld,
     BlobStored,
     BlobUnwanted,
     BlobWanted,
@@ -18,6 +19,7 @@ from meshd.core import (
     HoldsChanged,
     Note,
     OpenBlob,
+    OwnerKind,
     PayloadArrived,
     PayloadLost,
     PayloadOffered,
@@ -320,10 +322,27 @@ def test_a_kept_blob_survives_restarts_and_releases() -> None:
     assert blobs.handle(BlobUnwanted(CID), T0) == []
     restarted = Blobs(new_context(PlanRouter(ME)))
     restarted.handle(Started(((row.key, b""),), (CID,)), T0)
-    assert restarted.next_deadline() is None and restarted.pins.kept() == (CID,)
+    assert restarted.next_deadline() is None and restarted.pins.is_kept(CID)
     removed = [Persist(row.key, None), ReleaseBlob(CID)]
     assert restarted.handle(BlobKept(CID, False), T0) == removed
     assert restarted.handle(BlobKept(CID, False), T0) == []
+
+
+@pytest.mark.parametrize("pins_first", [False, True])
+def test_an_upload_does_not_let_a_job_end_a_users_pin(pins_first: bool) -> None:
+    blobs = new_blobs(DATA)
+    for until_used in (not pins_first, pins_first):
+        blobs.handle(BlobKept(CID, True, until_used), T0)
+    assert blobs.handle(BlobsHeld(OwnerKind.JOB, ("j",), (CID,)), T0) == []
+    assert blobs.handle(BlobsHeld(OwnerKind.JOB, ("j",), ()), T0) == []
+
+
+def test_a_download_does_not_end_the_pin_of_an_upload() -> None:
+    blobs = new_blobs(DATA)
+    blobs.handle(BlobKept(CID, True, until_used=True), T0)
+    assert hold(blobs, "reader", CID) == hold(blobs, "reader") == []
+    taken = blobs.handle(BlobsHeld(OwnerKind.JOB, ("j",), (CID,)), T0)
+    assert taken == [Persist(f"blob/{CID}", None)]
 
 
 def test_a_blob_may_be_kept_before_it_arrives() -> None:

@@ -14,7 +14,7 @@ from meshd.scheduler.jobs import removal_log
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.jobs.sink import result_retention, sink
+from meshd.scheduler.jobs.sink import result_retention
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.files import PublishOutputs
 from protocols.job import Requester
@@ -261,17 +261,14 @@ def test_a_file_that_an_earlier_release_has_replaced_is_ours():
     assert world.node("a").files.is_own(name) and key not in world.host("a").rows
 
 
-@pytest.mark.parametrize("limit", ["size", "count"])
-def test_their_results_never_displace_ours(monkeypatch, limit):
+def test_their_results_never_displace_ours(monkeypatch):
     monkeypatch.setattr(result_retention, "NEWEST_NS", SECOND)
     world = shared()
     short_job(world, "a", "first")
     short_job(world, "b", "x")
-    if limit == "count":
-        monkeypatch.setattr(sink, "RESULTS_MAX", 2)
     node = world.node("a")
     both_bytes = sum(node.blobs.pins.sizes[row.output] for row in node.scheduler.sink.rows.values())
-    restart(world, "a", result_retention=Retention(size_bytes=both_bytes if limit == "size" else 0))
+    restart(world, "a", result_retention=Retention(size_bytes=both_bytes))
     for home, name, kept in (("b", "y", "y"), ("a", "second", "second"), ("b", "z", "second")):
         short_job(world, home, name)
         assert list(world.node("a").scheduler.sink.by_job) == ["first", kept]

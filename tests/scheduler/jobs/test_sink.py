@@ -140,21 +140,19 @@ def test_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert messages(full) == [(LEADER, ResultUnavailable(J, 1, 1, "sink-full"))]
 
 
-def test_a_full_sink_evicts_its_oldest_ended_job_even_after_a_restart(monkeypatch) -> None:
-    monkeypatch.setattr(limits, "RESULTS_MAX", 6)
-    disk: dict[str, bytes | None] = {}
-    sink = make_sink()
-    # The state of a service, a job that lacks a result, one that runs here, and five whole jobs.
-    for at, job in enumerate(("s.1", "part", "running", "z", "y", "x", "w", "v")):
-        sink = lone_sink(ME, lambda cid: 0, has_ended={"running": False}.get)
-        sink.restore(tuple(sorted((key, row) for key, row in disk.items() if row)))
-        result = ResultReady(JobId(job), 0, 1, 0, job, 1 + (job == "part"), OUT, B)
-        effects = sink.on_ready(LEADER, result, T0 + at) + sink.on_blob_stored(OUT, T0 + at)
-        disk |= {each.key: each.value for each in effects if isinstance(each, Persist)}
-        assert messages(effects) == [(LEADER, ResultStored(JobId(job), 0, 1, OUT, 0))]
-    assert sorted(sink.by_job) == ["part", "running", "s.1", "v", "w", "x"]
-    assert Note("results-evicted", {"jobs": 1, "results": 1}) in effects
-    assert set(sink.holds.keys(OwnerKind.RESULT, OUT)) == set(sink.rows)
+def test_a_full_sink_keeps_the_results_of_ended_jobs_until_they_are_removed(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "RESULTS_MAX", 1)
+    sink = lone_sink(ME, lambda cid: 0, has_ended=lambda job: True)
+    old, new = (ResultReady(JobId(job), 0, 1, 0, job, 1, OUT, B) for job in ("old", "new"))
+    sink.on_ready(LEADER, old, T0)
+    sink.on_blob_stored(OUT, T0)
+    full = sink.on_ready(LEADER, new, T0)
+    assert messages(full) == [(LEADER, ResultUnavailable(new.job, 0, 1, "sink-full"))]
+    assert list(sink.by_job) == ["old"]
+    sink.forget(old.job)
+    sink.on_ready(LEADER, new, T0)
+    sink.on_blob_stored(OUT, T0)
+    assert list(sink.by_job) == ["new"]
 
 
 def test_results_survive_a_restart() -> None:

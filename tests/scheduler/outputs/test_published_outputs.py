@@ -320,6 +320,22 @@ def test_a_standing_job_takes_an_output_with_two_copies_once(starts_in_doubt, mo
 
 
 @pytest.mark.long
+def test_an_output_waits_for_the_backlog_of_a_standing_job_that_matches_it(monkeypatch):
+    world = mesh()
+    spec = msgspec.msgpack.encode(JobSpec("filter", "onnx", (ShardSpec(),)))
+    world.inject(world.host("a"), StandingJobWanted("filter", spec, "p/**", (world.host("b").id,)))
+    world.run_for(5 * SECOND)
+    with monkeypatch.context() as full:
+        full.setattr("meshd.scheduler.standing.tasks.BACKLOG_MAX", 0)
+        submit(world, "b")
+        world.run_for(MINUTE)
+        assert not own(world, "b")
+    world.run_for(3 * MINUTE)
+    (result,) = world.node("a").standing.jobs["filter"].results.values()
+    assert [result.outcome.file] == list(own(world, "b"))
+
+
+@pytest.mark.long
 def test_a_second_copy_has_all_of_300_files(monkeypatch):
     modelled = HostWorkers._result
 

@@ -1,12 +1,16 @@
-"""A standing job that has expired on a node, and is ordered again, gives each file one result."""
+"""A standing job that an earlier release has deleted on a node gives each file one result."""
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from meshd.core import StandingResultsReleased
 from meshd.core.storage import Retention
-from meshd.scheduler.standing import collection, member
+from meshd.scheduler.standing import collection
+from meshd.scheduler.standing.expired_orders import EXPIRED_ORDERS_ROW
 from protocols.types import HOUR, MINUTE
+from sim.invariants.jobs import JobDurability
+from sim.world import World
 from tests.scheduler.standing.standing_worlds import (
     GROUND,
     SATELLITE,
@@ -20,10 +24,24 @@ from tests.scheduler.standing.standing_worlds import (
 )
 
 
+def expire(world: World) -> None:
+    """Restart the satellite with the disk that release 0.10.0 leaves once the job has expired."""
+    (duty,) = world.node(SATELLITE).standing_member.view()
+    world.kill(SATELLITE)
+    rows = world.host(SATELLITE).rows
+    for key in [key for key in rows if key.startswith("standing-")]:
+        del rows[key]
+    rows[EXPIRED_ORDERS_ROW.prefix] = msgpack.encode({duty.row_key: world.now})
+    for each in world.checker._invariants:
+        if isinstance(each, JobDurability):  # The deleted tasks run again under the same ids.
+            each._offered_at.clear()
+    world.restart(SATELLITE)
+    world.run_for(MINUTE // 2)
+
+
 def test_no_result_is_repeated_even_if_its_record_was_dropped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(member, "ORPHANED_NS", HOUR)
     monkeypatch.setattr(collection, "RECORD_NS", MINUTE)
     world = passes(retention=Retention(1_000 * HOUR))
     start(world)
@@ -35,12 +53,10 @@ def test_no_result_is_repeated_even_if_its_record_was_dropped(
     publish(world, "images/c")
     until(world, 20)
     assert files(world) == ["images/b", "images/c"]
-    publish(world, "images/uncollected")
     world.kill(GROUND)
+    expire(world)
+    publish(world, "images/uncollected")
     until(world, 100)
-    assert not world.node(SATELLITE).standing_member.view()
-    world.kill(SATELLITE)
-    world.restart(SATELLITE)
     world.restart(GROUND)
     until(world, 112)
     assert files(world) == ["images/b", "images/c", "images/uncollected"]
@@ -48,9 +64,8 @@ def test_no_result_is_repeated_even_if_its_record_was_dropped(
 
 
 @pytest.mark.parametrize("loss", ["wiped", "expired"])
-def test_a_date_from_a_lost_disk_hides_no_file(monkeypatch: pytest.MonkeyPatch, loss: str) -> None:
+def test_a_date_from_a_lost_disk_hides_no_file(loss: str) -> None:
     """The steady clock of a new or restored disk can be behind that of the disk before it."""
-    monkeypatch.setattr(member, "ORPHANED_NS", HOUR)
     world = running()
     (progress,) = job(world).members.values()
     progress.row = replace(progress.row, collected_through=world.now + 10 * MINUTE)
@@ -61,6 +76,8 @@ def test_a_date_from_a_lost_disk_hides_no_file(monkeypatch: pytest.MonkeyPatch, 
         world.wipe(SATELLITE)
         world.kill(SATELLITE)
         world.restart(SATELLITE)
+    else:
+        expire(world)
     until(world, 21)
     publish(world, "images/new")
     until(world, 100)

@@ -27,7 +27,7 @@ from protocols.certificate import Revocations
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.standing import ORDER_PORT, OUTCOME_PORT, FileOutcome, StandingReport, StandingStop
-from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
+from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.invariants.invariant import Violation
 from sim.scenario.actions import Backup, RestoreBackup
 from sim.world import World
@@ -354,35 +354,6 @@ def test_a_satellite_drops_the_job_of_an_origin_that_has_lost_its_disk() -> None
     until(world, 106)
     assert not world.node(SATELLITE).standing_member.view()
     assert_pins_match(world)
-
-
-def test_a_job_whose_origin_is_gone_for_good_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(member, "ORPHANED_NS", HOUR)
-    world = running()
-    world.destroy(GROUND)
-    publish(world, "images/a")
-    until(world, 80)
-    assert not [key for key in world.host(SATELLITE).rows if "standing-" in key]
-
-
-def test_an_origin_that_returns_too_late_learns_of_the_deleted_results(monkeypatch) -> None:
-    monkeypatch.setattr(member, "ORPHANED_NS", HOUR)
-    monkeypatch.setattr("meshd.node.health.own_problems.INCIDENT_NS", HOUR // 4)
-    world = running()
-    publish(world, "images/a")
-    world.inject(world.host(SATELLITE), FileRemoved("images/a"))
-    until(world, 106)
-    (problem,) = world.node(GROUND).health.problems_of(world.host(SATELLITE).id, world.now)
-    assert problem.code == "standing-expired" and "results 1" in problem.detail
-
-
-def test_a_full_backlog_is_reported_to_the_origin(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tasks, "BACKLOG_MAX", 2)
-    world = running()
-    publish(world, "images/a", "images/b", "images/c")
-    until(world, 106)
-    assert files(world) == ["images/a", "images/b"]
-    assert [each.row.skipped for each in job(world).members.values()] == [1]
 
 
 def test_limits_on_the_number_of_standing_jobs(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,6 +25,7 @@ from meshd.daemon.api.schema.blobs import (
     KeepBlobRequest,
     MissingBlobs,
     PrepareBlobsRequest,
+    PutBlobRequest,
     StoredBlob,
 )
 from meshd.daemon.api.schema.daemon import (

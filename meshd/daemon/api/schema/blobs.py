@@ -31,7 +31,7 @@ class BlobInfo(msgspec.Struct):
     kept: bool
     """Whether the blob is pinned. An unpinned blob may be evicted when space is needed."""
     held_by: list[BlobOwner] = []
-    """The blob's owners. A new upload has none, and stays pinned for 10 minutes."""
+    """The blob's owners. A temporary upload has none, and stays pinned for 10 minutes."""
 
 
 class StoredBlob(msgspec.Struct):
@@ -41,6 +41,17 @@ class StoredBlob(msgspec.Struct):
     """The blob's content id, computed from the uploaded bytes."""
     bytes: int
     """Size of the blob in bytes."""
+
+
+class PutBlobRequest(Request, frozen=True):
+    """Query for storing the request body as a blob."""
+
+    temporary: bool = False
+    """Whether the blob is an upload for a job, which is pinned for only 10 minutes.
+
+    Any other blob stays until it is unpinned or work takes it over. Without the permission
+    `manage`, every upload is temporary.
+    """
 
 
 class PrepareBlobsRequest(Request, frozen=True):

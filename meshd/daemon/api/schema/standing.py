@@ -48,7 +48,7 @@ class StandingNode(msgspec.Struct):
     uncollected: int
     """Number of results that the node still holds."""
     skipped: int
-    """Number of files that got no run, because the node's backlog was full."""
+    """Number of files that an earlier release has left out, because the backlog was full."""
     code: str
     """The reason why the node's results cannot be collected, such as `holder-gone`, or empty."""
     version: int | None

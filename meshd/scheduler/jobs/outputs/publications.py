@@ -55,6 +55,7 @@ from meshd.scheduler.jobs.outputs.refusals import (
     may_keep_delivered,
     no_second_holder,
     refusal_of,
+    standing_refusal,
 )
 from meshd.scheduler.jobs.outputs.second_copies import COPY_FETCH_NS, CopyReceiver, SecondCopies
 from meshd.scheduler.jobs.outputs.surplus_copies import SurplusCopies
@@ -436,7 +437,10 @@ class Publications(DeadlineReporter):
         if self.unsettled.is_full(key):
             message = "its node keeps too many undelivered runs of it; check the sink"
             return OutputRefusal("files-full", message)
-        return refusal_of(self._files, key[0].shard, run)
+        refusal = refusal_of(self._files, key[0].shard, run)
+        if refusal is None and key[0].maker == self._me:  # A standing job takes no second copy.
+            return standing_refusal(self._files, run)
+        return refusal
 
     def _refuse(self, made: _Made, leader: NodeId, refusal: OutputRefusal, now: Instant) -> Effect:
         assert made.lease is not None

@@ -70,6 +70,14 @@ def refusal_of(files: PublishedFiles, shard: int, run: RunFiles) -> OutputRefusa
     return None
 
 
+def standing_refusal(files: PublishedFiles, run: RunFiles) -> OutputRefusal | None:
+    """Return why a run's files must wait for a standing job on their maker, or None."""
+    if any(files.standing_fault(file.name, file.size, file.cid) for file in run.files):
+        message = "a standing job on its node can take no more files; collect that job's results"
+        return OutputRefusal("files-full", message, is_temporary=True)
+    return None
+
+
 def may_keep_delivered(files: PublishedFiles, shard: int, run: RunFiles) -> bool:
     """Return whether a staged run that has been delivered may get its names.
 

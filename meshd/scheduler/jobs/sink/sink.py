@@ -36,12 +36,8 @@ from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 RESULTS_MAX = 1_000_000
 """Maximum number of results that a sink stores or is fetching.
 
-At the limit, the results of the oldest jobs that have ended are evicted. If there are none, further
-results are refused as "sink-full".
+Further results are refused as "sink-full". They wait on their holders until some are removed.
 """
-
-EVICTED_SHARE = 0.01
-"""Share of `RESULTS_MAX` that one eviction frees, so that the search for old jobs is rare."""
 
 ABANDONED_NS = DEADLINE_S_MAX * SECOND + 24 * HOUR
 """Time after its latest result at which any job has ended, since no deadline is further off."""
@@ -196,10 +192,7 @@ class Sink:
         if row is not None:
             return [self._unavailable(scheduler, ready, "already-settled", now)]
         if len(self.rows) + len(self.expected) >= RESULTS_MAX:
-            evicted = self._evict(ready.job, now, is_foreign=self._is_foreign(scheduler, ready))
-            if not evicted:
-                return [self._unavailable(scheduler, ready, "sink-full", now)]
-            return [*evicted, *self.on_ready(scheduler, ready, now)]
+            return [self._unavailable(scheduler, ready, "sink-full", now)]
         before = self.expected.get(key)
         if before is not None and _is_older(ready, before[1]):
             return []
@@ -284,30 +277,6 @@ class Sink:
             if not self._lacking.get(cid):
                 self._lacking.pop(cid, None)
         return scheduler, ready
-
-    def _evict(self, arriving: JobId, now: Instant, *, is_foreign: bool) -> list[Effect]:
-        """Delete the results of the oldest ended jobs, to make room for a result of `arriving`.
-
-        Other operators' results go first, and only they make room for one that `is_foreign`.
-        """
-        own = {job for (job, _), row in self.rows.items() if not row.is_foreign}
-        stored_at = {
-            job: max(row.stored_at or 0 for row in rows.values())
-            for job, rows in self.by_job.items()
-            if not (is_foreign and job in own)
-        }
-        effects: list[Effect] = []
-        jobs = 0
-        before = len(self.rows)
-        for job in sorted(stored_at, key=lambda job: (job in own, stored_at[job], job)):
-            if before - len(self.rows) >= RESULTS_MAX * EVICTED_SHARE:
-                break
-            is_needed = parse_id(job).first == parse_id(arriving).first
-            if not is_needed and not self.is_managed(job) and self.has_ended(job, now):
-                effects += self.forget(job)
-                jobs += 1
-        note = Note("results-evicted", {"jobs": jobs, "results": before - len(self.rows)})
-        return [*effects, note] if effects else []
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         """Persist and acknowledge every announced result that the newly stored blob completes."""

@@ -229,8 +229,10 @@ async function submit(chosen) {
       `Choose one job file with the files that it names; here are ${count(found.length, "job file")}.`,
     );
   const files = [];
-  for (const file of chosen)
-    files.push([pathOf(file), (await (await request("PUT", "/v1/blobs", file)).json()).cid]);
+  for (const file of chosen) {
+    const stored = await request("PUT", "/v1/blobs?temporary=true", file);
+    files.push([pathOf(file), (await stored.json()).cid]);
+  }
   select("job", [
     (await act("/job-files", { job: found[0], files: Object.fromEntries(files) })).job,
   ]);
