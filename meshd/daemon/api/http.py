@@ -61,7 +61,6 @@ _STATUS: dict[str, int] = {
     "store-full": 503,
     "congested": 503,
     "files-full": 503,
-    "standing-full": 503,
     "store-locked": 503,
     "store-stalled": 503,
     "store-unavailable": 503,

@@ -33,7 +33,7 @@ class FakeBackend:
         special: dict[str, Handler] = {
             "JobsApi.watch": self.rows,
             "BlobsApi.fetch": self.rows,
-            "BlobsApi.put": self.put,
+            "BlobsApi.store": self.put,
             "BlobsApi.get": self.download,
             "Shutdown.begin": self.stop,
         }
@@ -63,7 +63,7 @@ class FakeBackend:
 
         return rows()
 
-    async def put(self, chunks: AsyncIterator[bytes]) -> Json:
+    async def put(self, chunks: AsyncIterator[bytes], request: object) -> Json:
         async for chunk in chunks:
             self.stored += chunk
             if self.failure is not None:

@@ -69,11 +69,11 @@ def test_uncollected_results_leave_room_in_the_store_for_other_files() -> None:
         publish(world, f"images/{number}")
     own = world.node(SATELLITE).files
     assert own.refusal("images/next", 10) == "standing-full"
-    world.store(SATELLITE, bytes(100_000))
+    world.store(SATELLITE, bytes(30_000))
     publish(world, "notes/a")
     assert published(world) == ["notes/a"]
     until(world, 110)
-    assert len(files(world)) == 8 and own.refusal("images/next", 10) == ""
+    assert len(files(world)) == 9 and own.refusal("images/next", 10) == ""
 
 
 @pytest.mark.long
