@@ -36,9 +36,13 @@ class GuardedServiceSafety(Invariant):
         self._row_holders: dict[tuple[JobId, bytes], set[NodeId]] = defaultdict(set)
         """The nodes that have ever stored each sealed part of ids, and each updated program."""
         self._committed_rows: dict[tuple[JobId, str], bytes] = {}
+        self._may_begin_alone: set[JobId] = set()
+        """The services that have guardians only by default, and so need not wait for them."""
 
     def after_event(self, host: Host, step: Step) -> None:
         for group in host.running.guarded.view():
+            if group.begins_at is not None:
+                self._may_begin_alone.add(group.id)
             if group.is_guardian:
                 self._check_stored(host, group)
                 self._check_committed(host, group)
@@ -48,6 +52,12 @@ class GuardedServiceSafety(Invariant):
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._losses.append(loss)
+
+    def _is_quorum(self, group: ServiceGroup, holders: Set[NodeId]) -> bool:
+        """Return whether some nodes were a majority. The group may have gained one member since."""
+        voters = len(group.raft.hard_state.voters)
+        is_alone = voters == 1 and group.id in self._may_begin_alone
+        return (len(holders) > 1 or is_alone) and 2 * len(holders) >= voters
 
     def _check_stored(self, host: Host, group: ServiceGroup) -> None:
         result = state_in(group.raft.rows[REGISTER_KEY]).latest
@@ -65,7 +75,7 @@ class GuardedServiceSafety(Invariant):
         result = group.committed
         key = (group.id, result.turn)
         if result.turn and key not in self._committed:
-            is_held = _is_quorum(group, self._holders[group.id, result])
+            is_held = self._is_quorum(group, self._holders[group.id, result])
             require(is_held, "a quorum holds a state before it is committed", host.name, result)
         is_same = self._committed.setdefault(key, result).state == result.state
         require(is_same or self._excuses(group), "a turn has one state", host.name, key)
@@ -83,7 +93,9 @@ class GuardedServiceSafety(Invariant):
                 require(has_files, "a guardian stores an update only with its files", host.name)
             holders.add(host.id)
             if name in committed:
-                is_held = (group.id, name) in self._committed_rows or _is_quorum(group, holders)
+                is_held = (group.id, name) in self._committed_rows or self._is_quorum(
+                    group, holders
+                )
                 require(is_held, "a quorum holds sealed ids and updates", host.name, name)
                 is_same = self._committed_rows.setdefault((group.id, name), row) == row
                 is_same = is_same or self._excuses(group)
@@ -112,11 +124,6 @@ def _named_rows(register: bytes | None) -> Iterator[tuple[str, str]]:
         yield f"part {part}", WITH_ID.sealed.key(part)
     if state.version != state_in(None).version:
         yield f"program {state.version}", UPDATE_KEY
-
-
-def _is_quorum(group: ServiceGroup, holders: Set[NodeId]) -> bool:
-    """Return whether some nodes were a majority. The group may have gained one member since."""
-    return len(holders) > 1 and 2 * len(holders) >= len(group.raft.hard_state.voters)
 
 
 def is_beyond_promise(

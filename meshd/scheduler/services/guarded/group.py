@@ -70,6 +70,8 @@ class ServiceGroup:
     """Time from which the leader of a stopped service no longer tells silent followers, or None."""
     full_until: Instant = 0
     """Time until which this node avoids the leadership, because it had no room for a state."""
+    begins_at: Instant | None = None
+    """Time from which the founder takes the first turn although the group has not formed."""
     is_sought: bool = False
     """Whether a search waits for this leader to hear a quorum after its sleep."""
     reported: tuple[object, ...] = ()
@@ -113,7 +115,7 @@ class ServiceGroup:
 
     @property
     def is_formed(self) -> bool:
-        """Whether the service has had all of its guardians, before which it takes no turn."""
+        """Whether the service has had all of its guardians, or has taken a turn without them."""
         if not self.is_guardian or self.committed.turn:
             return True
         if self.raft.is_leader and not self.raft.is_membership_committed:
