@@ -39,7 +39,10 @@ from protocols.service import UNGUARDED_MARK, ServiceStatus, interval_fault
 from protocols.types import SECOND, NodeId
 
 FORMATION_S = 10.0
-"""Time for which the start of a service waits for its guardians, before it warns."""
+"""Time for which the start of a service waits for its guardians, before it warns.
+
+A service that has its guardians only by default then begins, so that a sick node cannot hold it up.
+"""
 
 GOSSIP_S = 2.0
 """Time in which a new service's name spreads over a dozen hops. Its start is answered after it."""
@@ -81,7 +84,8 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user, state=request.state
     )
     if has_guardians:
-        wanted = replace(wanted, guardians=guardians)
+        patience_ns = msgspec.UNSET if request.guardians else round(FORMATION_S * SECOND)
+        wanted = replace(wanted, guardians=guardians, patience_ns=patience_ns)
         context.node.guarded.check_start(wanted, context.clock.now())
     else:
         warnings += retirement_warnings(context, "the service ends with it", None)
@@ -247,10 +251,12 @@ def _await_guardians(
     # An address that lists the guardians' sites works at once, whereas a name has to spread first.
     sites = directory.geometry.locators(map(directory.site, group.guardians))
     yield WaitUntil(lambda: False, 0.0 if sites else gossip.left_s)
-    if not group.is_formed:
+    is_short = group.begins_at and group.is_guardian and len(group.guardians) < definition.guardians
+    if is_short or not group.is_formed:
+        waits = "" if group.begins_at else "takes no turn and "
         warnings.append(
             f"{definition.name} has not found its {definition.guardians} guardians yet; until it "
-            "has, it takes no turn and is lost with this node"
+            f"has, it {waits}is lost with this node"
         )
     warnings += quorum_warnings(context.node.router, group, context.clock.now())
     search = ServiceSearch(context, group.id)

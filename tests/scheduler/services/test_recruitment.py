@@ -145,12 +145,17 @@ def test_the_action_serve_has_the_same_default():
         assert set(mesh.client("b").service("service")["guardians"]) == set("abc")
 
 
-def test_a_default_group_waits_for_a_third_node_whose_disk_is_full():
+def test_a_default_group_begins_although_its_third_node_is_full_and_grows_later():
     with cabled("abc") as mesh:
         mesh.run_for("5s")
         mesh.do("fill-disk", nodes="c", how="full", lasting=40)
         (warning,) = start(mesh, "a", guardians=None)["warnings"]
         assert "has not found its 3 guardians yet" in warning
-        mesh.run_for("2min")
+        mesh.run_for("5s")
         assert int(mesh.client("b").ask_service("count", "add")["text"]) == 1
+        assert mesh.client("b").service("count")["guardians"] == ["a"]
+        mesh.run_for("2min")
         assert set(mesh.client("b").service("count")["guardians"]) == set("abc")
+        mesh.do("destroy", nodes="a")
+        mesh.run_for("30s")
+        assert int(mesh.client("b").ask_service("count", "add")["text"]) == 2

@@ -12,7 +12,7 @@ from functools import partial
 from msgspec import msgpack
 
 import protocols
-from meshd.core import BlobPushed, Effect, OwnerKind, PayloadArrived, Persist
+from meshd.core import BlobPushed, Effect, OwnerKind, PayloadArrived, Persist, ServiceWanted
 from meshd.core.refusals import refusal
 from meshd.network.context import NodeContext
 from meshd.routing.route_rates import RouteRates
@@ -94,13 +94,17 @@ class ServiceGroups:
 
     # --- commands -------------------------------------------------------------------------------
 
-    def found(self, definition: ServiceDefinition, state: Cid | None, now: Instant) -> list[Effect]:
+    def found(
+        self, definition: ServiceDefinition, wanted: ServiceWanted, now: Instant
+    ) -> list[Effect]:
         """Create the group of a new service, whose only member has the initial state, if any."""
         effects = self._make_room(now)
         at = now
         while (name := identity_of(JobId(definition.name), self._me, at)) in self.by_id:
             at += 1
         group = self._add(name)
+        group.begins_at = now + wanted.patience_ns if wanted.patience_ns else None
+        state = wanted.state or None
         start = TurnResult(state=state, at=now)
         rows = {
             DEFINITION_KEY: msgpack.encode(definition),

@@ -310,7 +310,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
                 has_failed = not isinstance(event, BlobStored)
                 return self._groups.on_blob(event.cid, now, has_failed=has_failed)
             case ServiceWanted() if event.guardians:
-                return self._groups.found(self._define(event, now), event.state or None, now)
+                return self._groups.found(self._define(event, now), event, now)
             case ServiceWanted():
                 return []
             case Started(rows=rows):
@@ -418,7 +418,8 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             if group.write_behind.attempts > 1:
                 group.full_until = self._excluded_until(self._me, now)
             return effects
-        may_run = group.is_formed and group.has_quorum(now)
+        is_overdue = group.begins_at is not None and now >= group.begins_at
+        may_run = (group.is_formed or is_overdue) and group.has_quorum(now)
         return effects + self._schedule(service, now) if may_run else effects
 
     def _stop(self, service: LedService, reason: str, now: Instant) -> list[Effect]:
