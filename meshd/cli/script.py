@@ -99,7 +99,8 @@ def run(
         if all(each["path"] != path for each in job.spec["files"]):
             job.spec["files"].append({"path": path, "cid": job.blobs.add(Content.of(source))})
         job.spec["python"] = _choose_python(client, job.spec["placement"], header, python)
-        add_requirements(client, job, [*header.dependencies, *(packages or ())], warn=print_warning)
+        wanted = [*header.dependencies, *(packages or ())]
+        add_requirements(client, job, wanted, header=(script, header.uv), warn=print_warning)
 
     job_run.run_job(client, keys, Submission(options.name), options, json=json, complete=complete)
 

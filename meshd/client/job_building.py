@@ -24,7 +24,7 @@ def build_job(client: Client, job: Job | Path, folder: Path | None, split: int) 
     """Validate a job or job file, log its warnings, and build its specification and blobs."""
     if isinstance(job, Job):
         if job.function is not None or job.items is not None or job.requirements:
-            return _build_python_job(client, job, Path(folder or Path.cwd()), split)
+            return _build_python_job(client, job, folder and Path(folder), split)
         document = ParsedDocument(replace(job, requirements=()).to_document())
         written = check_job(document, Path(folder or Path.cwd()), "the job", "job")
     else:
@@ -36,11 +36,12 @@ def build_job(client: Client, job: Job | Path, folder: Path | None, split: int) 
     return build(written, split, held_file_finder(client))
 
 
-def _build_python_job(client: Client, job: Job, folder: Path, split: int) -> BuiltJob:
+def _build_python_job(client: Client, job: Job, given: Path | None, split: int) -> BuiltJob:
     """Build a job that has a function or requirements, and so needs this version of Python."""
     from meshd.client.function_job import build_function_job
     from meshd.client.requirements import add_requirements
 
+    folder = given or Path.cwd()
     if split != 1:
         raise InputError("usage", "only a model can be split into stages; give this job shards")
     if job.requirements and any(work.image for work in job.works.values()):
@@ -57,5 +58,5 @@ def _build_python_job(client: Client, job: Job, folder: Path, split: int) -> Bui
         message = "'requirements' needs a 'function', or a command that starts with \"python\""
         raise InputError("bad-job-file", message)
     built.spec["python"] = python_version()
-    add_requirements(client, built, job.requirements or ())
+    add_requirements(client, built, job.requirements or (), folder=given)
     return built

@@ -12,6 +12,7 @@ from typing import Any
 from meshd.base.python_version import python_platform, python_version
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import working
+from meshd.host.dependencies.origins import HeaderTable, Origins, project_folder
 from meshd.host.dependencies.resolve import ResolvedWheel, check_requirements, resolve
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.content import Content
@@ -30,15 +31,18 @@ def add_requirements(
     job: BuiltJob,
     requirements: Iterable[str],
     *,
+    folder: Path | None = None,
+    header: HeaderTable | None = None,
     may_wait: bool = False,
     warn: Callable[[str], None] = _log.warning,
 ) -> None:
     """Resolve requirements for the Python that a job names, and add their wheels to it.
 
     Args:
-        client: The connection to the daemon, which knows the nodes' platforms.
         job: The job, whose specification and blobs are changed.
         requirements: The packages, as pip takes them.
+        folder: A folder of the project whose sources apply. The default is `project_folder`.
+        header: The script that the job runs, with its own sources.
         may_wait: Whether the job may wait for a node. If none qualifies yet, it then gets the
             wheels for this machine's platform.
         warn: Receives a message for each kind of node that is left out for lack of a wheel.
@@ -60,11 +64,22 @@ def add_requirements(
     if not offered and not may_wait:
         client.post("/v1/jobs/check", spec=job.spec, id=None)  # Refuse before any download.
     own = (python_platform(), sys.version_info.micro if python == python_version() else 0)
-    served, failures = _resolve_each(wanted, python, set(offered.values()) or {own})
+    folder = folder or project_folder(wanted, header[0] if header else None)
+    origins = Origins.from_folder(folder, wanted, header)
+    served, failures = _resolve_each(wanted, origins, python, set(offered.values()) or {own})
     if not served:
         raise InputError("bad-requirement", "\n".join(failures))
     for failure in failures:
         warn(f"some nodes are not used, because {failure}")
+    _add_environments(job, served, offered)
+
+
+def _add_environments(
+    job: BuiltJob,
+    served: Mapping[str, tuple[int, list[ResolvedWheel]]],
+    offered: Mapping[str, tuple[str, int]],
+) -> None:
+    """Add the wheels of each platform to a job, and keep it from nodes whose Python is too old."""
     # The scheduler compares only platforms and minor versions, so it is told which nodes fit.
     oldest = {platform: patch for platform, (patch, _) in served.items()}
     fitting = [node for node, (name, patch) in offered.items() if patch >= oldest.get(name, inf)]
@@ -77,12 +92,13 @@ def add_requirements(
 
 
 def _resolve_each(
-    wanted: Sequence[str], python: str, targets: set[tuple[str, int]]
+    wanted: Sequence[str], origins: Origins, python: str, targets: set[tuple[str, int]]
 ) -> tuple[dict[str, tuple[int, list[ResolvedWheel]]], list[str]]:
     """Resolve requirements for each platform, with the oldest patch release that can meet them.
 
     Args:
         wanted: The checked requirements.
+        origins: Where the project takes its packages from.
         python: The minor version of Python.
         targets: The pairs of a platform and a patch release that the nodes offer.
 
@@ -97,7 +113,7 @@ def _resolve_each(
             continue
         try:
             with working(f"fetching the requirements for {platform}"):
-                served[platform] = (patch, resolve(wanted, f"{python}.{patch}", platform))
+                served[platform] = (patch, resolve(wanted, f"{python}.{patch}", platform, origins))
         except InputError as error:
             where = f"Python {python}.{patch} on {platform}"
             failures.append(f"the requirements cannot be met for {where}: {error.message}")

@@ -103,7 +103,9 @@ def build_resident(
     if job.blobs.parts:
         job.spec["parts"] = job.blobs.parts
     if requirements:
-        _add_wheels(client, job, requirements, nodes, warn)
+        _add_wheels(
+            client, job, requirements, nodes, warn, parsed.folder if "folder" in given else None
+        )
     job.spec["resident"] = settings
     return job
 
@@ -192,17 +194,19 @@ def _add_wheels(
     requirements: Sequence[str],
     nodes: Sequence[str],
     warn: Callable[[str], None],
+    folder: Path | None,
 ) -> None:
     """Add the wheels for the platforms of some nodes, unless a simulation has them installed."""
     from meshd.client.requirements import add_requirements
     from meshd.host.dependencies.resolve import check_requirements
 
-    if client.machine.has_installed(check_requirements(requirements)):
+    packages = [line for line in check_requirements(requirements) if line[0] != "-"]
+    if client.machine.has_installed(packages):
         return
     known = [row["name"] for row in client.get("/v1/nodes")]
     named = [text for text in nodes if "*" not in text]
     named += [name for name in known if any(fnmatchcase(name, text) for text in nodes)]
     placement = job.spec["placement"]
     job.spec.update(python=python_version(), placement=placement | {"nodes": named})
-    add_requirements(client, job, requirements, may_wait=True, warn=warn)
+    add_requirements(client, job, requirements, folder=folder, may_wait=True, warn=warn)
     job.spec["placement"] = placement

@@ -18,6 +18,7 @@ from meshd.base.intake.documents import (
     parse_toml,
 )
 from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.dependencies.origins import Origins
 from protocols.errors import InputError
 
 _UV_INDEX_KEYS = ("index", "default-index", "index-url", "extra-index-url", "no-index")
@@ -37,18 +38,22 @@ class IndexSettings(NamedTuple):
     """A text that changes when a setting, or a local folder of wheels, changes."""
     local_wheels: list[str]
     """The file names of the wheels in those folders."""
+    origins: Origins
 
 
-def index_settings(environ: Mapping[str, str], folder: Path) -> IndexSettings:
-    """Return the settings for running uv in a working directory.
+def index_settings(environ: Mapping[str, str], origins: Origins) -> IndexSettings:
+    """Return the settings for running uv in a project.
 
     Raises:
-        InputError: "bad-requirement" if a configuration file of pip cannot be parsed.
+        InputError: "bad-requirement" if a configuration file of pip cannot be parsed, or if uv
+            cannot be given an index of the project.
     """
     pip = _pip_settings(environ)
-    tables = list(_uv_tables(environ, folder))
+    tables = list(_uv_tables(environ, origins.folder))
     own = {name: value for name, value in environ.items() if name.startswith("UV_")}
-    keys = {key for table in tables for key in table}
+    keys = {key for table in tables for key in table if key != "index"}
+    if any(map(_general_indexes, tables)):
+        keys.add("index")
     keys.update(_key_of(name) for name, value in own.items() if value)
     added = {}
     is_offline = environ.get("UV_NO_INDEX", "").lower() in _TRUE
@@ -56,7 +61,7 @@ def index_settings(environ: Mapping[str, str], folder: Path) -> IndexSettings:
         is_offline = pip.get("no-index", "").lower() in _TRUE
         added["UV_INDEX_URL"] = pip.get("index-url", "")
         added["UV_EXTRA_INDEX_URL"] = " ".join(_existing(pip.get("extra-index-url", "")))
-        if added["UV_EXTRA_INDEX_URL"] and "index-strategy" not in keys:
+        if added["UV_EXTRA_INDEX_URL"] and "index-strategy" not in keys and not origins.unread:
             added["UV_INDEX_STRATEGY"] = "unsafe-best-match"  # This is how pip combines indexes.
     added["UV_INSECURE_HOST"] = " ".join(pip.get("trusted-host", "").split())
     added["SSL_CERT_FILE"] = pip.get("cert", "")
@@ -64,13 +69,53 @@ def index_settings(environ: Mapping[str, str], folder: Path) -> IndexSettings:
     environment = {name: value for name, value in added.items() if value} | dict(environ)
     if any(links):
         environment["UV_FIND_LINKS"] = ",".join(filter(None, links))
-    for table in tables:
-        with suppress(TypeError):  # uv reports a value of the wrong type.
-            links += map(str, table.get("find-links", ()))
-    stamps = [_file_stamps(_local_path(link)) for link in links if link]
-    fingerprint = repr((sorted(own.items()), added, is_offline, tables, links, stamps))
+    environment = _with_indexes(environment, origins.unread)
+    links += (str(link) for table in tables for link in _listed(table.get("find-links")))
+    origins.reconcile([*_index_urls(environment, tables), *links])
+    is_unpinned = any(table.get("no-sources") for table in tables)
+    if is_unpinned or environ.get("UV_NO_SOURCES", "").lower() in _TRUE:
+        origins.sources.clear()
+    paths = [*(_local_path(link) for link in links if link), *map(Path, origins.wheels())]
+    stamps = [_file_stamps(path) for path in paths]
+    fingerprint = repr((sorted(own.items()), added, is_offline, tables, links, stamps, origins))
     wheels = [Path(file).name for each in stamps for file, _, _ in each if file.endswith(".whl")]
-    return IndexSettings(["--no-index"] * is_offline, environment, fingerprint, wheels)
+    arguments = ["--project", str(origins.folder), *["--no-index"] * is_offline]
+    return IndexSettings(arguments, environment, fingerprint, wheels, origins)
+
+
+def _with_indexes(environ: Mapping[str, str], indexes: list[dict[str, Any]]) -> dict[str, str]:
+    """Return an environment with further indexes for uv, whose own variables take precedence."""
+    variables = dict(environ)
+    for index in indexes:
+        if index.get("format", "simple") != "simple":
+            message = "uv does not find a flat index in a script, beside a uv.toml or in a member"
+            advice = "mark it `explicit` and name it in [tool.uv.sources]"
+            raise InputError("bad-requirement", f"{message} of a workspace; {advice}")
+        text = f"{index['name']}={index['url']}" if "name" in index else index["url"]
+        if index.get("default"):
+            variables.setdefault("UV_DEFAULT_INDEX", text)
+        else:
+            variables["UV_INDEX"] = f"{variables.get('UV_INDEX', '')} {text}".strip()
+    return variables
+
+
+def _index_urls(environ: Mapping[str, str], tables: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield the URLs of the indexes that uv may search for any package."""
+    for key in _UV_INDEX_KEYS:
+        yield from environ.get(f"UV_{key.upper().replace('-', '_')}", "").split()
+    for table in tables:
+        yield from (str(index.get("url")) for index in _general_indexes(table))
+        yield from map(str, [table.get("index-url"), *_listed(table.get("extra-index-url"))])
+
+
+def _general_indexes(table: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the indexes of a table that do not serve only the packages that are pinned to them."""
+    indexes = _listed(table.get("index"))
+    return [index for index in indexes if isinstance(index, dict) and not index.get("explicit")]
+
+
+def _listed(value: object) -> list[Any]:
+    return value if isinstance(value, list) else []  # uv reports a value of the wrong type.
 
 
 def _file_stamps(path: Path) -> list[tuple[str, int, int]]:

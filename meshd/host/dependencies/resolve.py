@@ -23,6 +23,15 @@ import msgspec
 from meshd.base.distribution import install_command
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.dependencies.index_settings import IndexSettings, index_settings
+from meshd.host.dependencies.origins import (
+    INDEX_OPTION,
+    NAMED,
+    Origins,
+    names_in,
+    normalised,
+    requirement_lines,
+    without_credentials,
+)
 from meshd.host.dependencies.wheels import file_digest, pack_wheel
 from meshd.host.jobfiles.content import BlobSet, Content
 from protocols.bounds import BLOB_BYTES_MAX
@@ -39,8 +48,8 @@ UNUSED_S = 14 * 86_400
 _FORMAT = 3
 """Version of the layout of packed wheels. A cached resolution of another layout is not reused."""
 
-_NAMED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(?:\[[^\]]*\])?\s*([<>=!~(@][^;]*)?(?:;.*)?")
-"""Pattern of a requirement (PEP 508), with groups for its name and for its version or URL."""
+_UNREAD_SETTINGS = "during settings discovery"
+"""The words of the warning after which uv would go on without the indexes of a project."""
 
 
 class ResolvedWheel(NamedTuple):
@@ -53,6 +62,8 @@ class ResolvedWheel(NamedTuple):
 def check_requirements(requirements: Iterable[str] | str) -> list[str]:
     """Return requirements as a list, without blank lines and comments. A string may hold several.
 
+    The lines of a requirements file that name an index are kept.
+
     Raises:
         InputError: "bad-requirement" if one is neither a requirement nor the path of a wheel.
     """
@@ -62,43 +73,41 @@ def check_requirements(requirements: Iterable[str] | str) -> list[str]:
     for text in texts:
         if not isinstance(text, str):
             raise InputError("bad-requirement", f"a requirement must be a string, not {text!r}")
-        lines += [re.sub(r"(^|\s)#.*", "", line).strip() for line in text.splitlines()]
+        lines += requirement_lines(text)
     for number, line in enumerate(lines):
         if line.endswith(".whl") and "://" not in line and Path(line).expanduser().is_file():
             lines[number] = Path(line).expanduser().absolute().as_uri()
         elif line.endswith(".txt") and Path(line).is_file():
             message = f"{line} is a file; pass its lines, as in Path({line!r}).read_text()"
             raise InputError("bad-requirement", message)
-        elif line and not (_NAMED.fullmatch(line) and line.isprintable()):
+        elif line and not (NAMED.fullmatch(line) and line.isprintable()):
+            if INDEX_OPTION.fullmatch(line):
+                continue
             message = f"{line!r} is neither a requirement such as 'numpy>=2' nor an existing wheel"
-            raise InputError("bad-requirement", message)
+            raise InputError("bad-requirement", without_credentials(message))
     return [line for line in lines if line]
 
 
-def resolve(requirements: Sequence[str], python: str, platform: str) -> list[ResolvedWheel]:
+def resolve(
+    requirements: Sequence[str], python: str, platform: str, origins: Origins | None = None
+) -> list[ResolvedWheel]:
     """Return the wheels that satisfy checked requirements on a version of Python and a platform.
 
     A requirement without a version gets the version that this process has installed, if any. The
-    installed versions of all other packages are preferred where they fit.
+    installed versions of all other packages are preferred where they fit. The default `origins`
+    are those of the project in the working directory.
 
     Raises:
         InputError: "bad-requirement" if a package is unknown, has no wheel or conflicts.
         MeshError: "no-uv" if uv is not installed, or "unwritable-file" if the cache cannot be used.
     """
-    settings = index_settings(os.environ, Path.cwd())
+    settings = index_settings(os.environ, origins or Origins.from_folder(Path.cwd(), requirements))
+    requirements = [line for line in requirements if not INDEX_OPTION.fullmatch(line)]
     installed = installed_versions()
-    local = _local_wheels(requirements)
-    inputs = (
-        _FORMAT,
-        sorted(requirements),
-        python,
-        platform,
-        installed,
-        settings.fingerprint,
-        local,
-    )
+    inputs = (_FORMAT, sorted(requirements), python, platform, installed, settings.fingerprint)
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd", "wheels")
-    entry = cache / f"{hashlib.sha256(repr(inputs).encode()).hexdigest()[:32]}.json"
+    key = repr((inputs, _local_wheels(requirements))).encode()
+    entry = cache / f"{hashlib.sha256(key).hexdigest()[:32]}.json"
     with suppress(OSError, msgspec.DecodeError):
         if 0 <= time.time_ns() - entry.stat().st_mtime_ns < RESOLVED_S * 10**9:
             wheels = msgspec.json.decode(entry.read_bytes(), type=list[ResolvedWheel])
@@ -120,7 +129,7 @@ def _local_wheels(requirements: Sequence[str]) -> list[bytes]:
     """Return a hash of the contents of each file that a requirement names by a path or a URL."""
     digests = []
     for requirement in requirements:
-        match = _NAMED.fullmatch(requirement)
+        match = NAMED.fullmatch(requirement)
         place = (match[2] or "").removeprefix("@").strip() if match else requirement
         path = re.sub(r"^file:(//(localhost)?)?|#.*", "", os.path.expandvars(place))
         for spelling in (path, unquote(path)):
@@ -140,12 +149,8 @@ def installed_versions() -> dict[str, str]:
             for path in sorted(Path(folder).glob("*-*.*-info")):
                 name, version, *_ = path.stem.split("-")
                 if re.fullmatch(r"[0-9][0-9a-z.+!]*", version):
-                    versions.setdefault(_normalised(name), version)
+                    versions.setdefault(normalised(name), version)
     return versions
-
-
-def _normalised(name: str) -> str:
-    return re.sub(r"[-_.]+", "-", name).lower()
 
 
 def _fetch(
@@ -158,9 +163,10 @@ def _fetch(
 ) -> list[ResolvedWheel]:
     """Have uv resolve and install the requirements in a temporary folder, and pack the result."""
     target = ["--python-version", python, "--python-platform", platform]
-    named = [match for match in map(_NAMED.fullmatch, requirements) if match]
-    versioned = {_normalised(match[1]) for match in named if match[2]}
-    bare = {_normalised(match[1]) for match in named} - versioned
+    named = [match for match in map(NAMED.fullmatch, requirements) if match]
+    versioned = {normalised(match[1]) for match in named if match[2]}
+    bare = {normalised(match[1]) for match in named} - versioned
+    bare -= settings.origins.files()  # A wheel has only one version.
     pins = [f"{name}=={installed[name]}" for name in sorted(bare) if name in installed]
     (folder / "pins.txt").write_text("\n".join(pins))
     constraints = ["--constraints", (folder / "pins.txt").as_uri()] if pins else []
@@ -173,9 +179,10 @@ def _fetch(
     packages = folder.absolute() / "packages"
     install = ["install", "--no-deps", "--requirements", "-", "--prefix", str(packages)]
     # uv's cache knows a wheel from a folder only by its name and version, which a rebuild keeps.
-    local = {_normalised(name.partition("-")[0]) for name in settings.local_wheels}
+    local = {normalised(name.partition("-")[0]) for name in settings.local_wheels}
     locked = re.findall(r"^([a-z0-9-]+)==", lock, re.MULTILINE)
     install += [f"--reinstall-package={name}" for name in locked if name in local]
+    install += _pinning(names_in(lock.splitlines()), settings, folder, "--requirements")
     _run_uv([*install, "--no-compile-bytecode", *target], settings, lock)
     distributions = sorted(packages.glob("lib/*/site-packages/*.dist-info"))
     if len(distributions) > WHEELS_MAX:
@@ -198,21 +205,38 @@ def _lock(
 
     uv prefers the versions that its output file already lists. It looks for such a version only in
     the first index that has it, which may lack this platform's wheel. The resolution is therefore
-    retried without the preferences for the packages that an error names.
+    retried without the preferences for the packages that an error names. It is also retried
+    when an indirect dependency turns out to have a source, which uv applies only to direct ones.
     """
     lock = folder / "lock.txt"
     command = ["compile", "-", "--output-file", str(lock), "--no-header", *options]
+    sourced = settings.origins.sources.keys()
+    pinned = sourced & names_in(line for line in requirements if ";" not in line)
     while True:
         lock.write_text("".join(f"{name}=={version}\n" for name, version in preferred.items()))
+        inputs = _pinning(pinned, settings, folder)
         try:
-            _run_uv(command, settings, "\n".join(requirements))
+            _run_uv([*command, *inputs], settings, "\n".join(requirements))
         except InputError as error:
+            needed = sourced & set(re.findall(r"(?<= )[a-z0-9-]+", error.message))
             named = set(re.findall(r"([a-z0-9-]+)==", error.message)).intersection(preferred)
-            if not named:
-                raise
-            preferred = {name: version for name, version in preferred.items() if name not in named}
+            if needed <= pinned:
+                if not named:
+                    raise
+                preferred = {key: version for key, version in preferred.items() if key not in named}
         else:
-            return lock.read_text()
+            needed = sourced & names_in(lock.read_text().splitlines())
+            if needed <= pinned:
+                return lock.read_text()
+        pinned |= needed
+
+
+def _pinning(names: set[str], settings: IndexSettings, folder: Path, *option: str) -> list[str]:
+    """Return the arguments with which uv takes those packages that have a source from there."""
+    if not (names := names & settings.origins.sources.keys()):
+        return []
+    (folder / "pyproject.toml").write_text(settings.origins.pinning_project(names), "utf-8")
+    return [*option, (folder / "pyproject.toml").absolute().as_uri()]
 
 
 def _stored(dist_info: Path, path: Path) -> ResolvedWheel:
@@ -226,7 +250,7 @@ def _stored(dist_info: Path, path: Path) -> ResolvedWheel:
 
 def _run_uv(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
     """Run a command of `uv pip`, which may neither build a package nor download a Python."""
-    fixed = ["--quiet", "--color", "never", "--only-binary", ":all:", "--no-python-downloads"]
+    fixed = ["--color", "never", "--only-binary", ":all:", "--no-python-downloads"]
     run = subprocess.run(
         [uv_program(), "pip", *arguments, *fixed, "--python", sys.executable, *settings.arguments],
         input=stdin,
@@ -236,8 +260,13 @@ def _run_uv(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
         errors="replace",
         check=False,
     )
+    if _UNREAD_SETTINGS in run.stderr:
+        fault = re.split(r"\n(?=\S)", run.stderr.partition(_UNREAD_SETTINGS)[2])[0]
+        lines = (line for line in fault.splitlines() if not re.match(r"[\s\d]*\|", line))
+        report = f"uv would ignore the project's pyproject.toml{' '.join(' '.join(lines).split())}"
+        raise InputError("bad-requirement", without_credentials(report))
     if run.returncode:
-        report = " ".join(run.stderr.removeprefix("error:").split())
+        report = without_credentials(" ".join(run.stderr.split("error:", 1)[-1].split()))
         if lacking := re.findall(r"Wheels are required for `([^`]+)`", report):
             report = (
                 f"{', '.join(lacking)} has no suitable wheel, and nodes build nothing from source; "

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -14,10 +15,14 @@ from meshd.base.intake.documents import (
     parse_toml,
 )
 from meshd.base.intake.key_faults import KeyFault
+from meshd.host.dependencies.origins import without_credentials
 from protocols.errors import InputError
 
 _PATCHES = range(50)
 """The patch releases that are tried to decide whether a minor version satisfies a requirement."""
+
+_UV_KEYS = ("sources", "index", "index-url", "extra-index-url")
+"""The keys of `[tool.uv]` that a header may have."""
 
 
 class ScriptHeader(NamedTuple):
@@ -25,6 +30,8 @@ class ScriptHeader(NamedTuple):
 
     dependencies: Sequence[str]
     requires_python: str
+    uv: Mapping[str, Any] = MappingProxyType({})
+    """The sources and indexes in the table `[tool.uv]`."""
 
     def share_allowed(self, version: str) -> float:
         """Return the share of a minor version's patch releases that the script accepts."""
@@ -32,10 +39,14 @@ class ScriptHeader(NamedTuple):
         return sum(f"{version}.{patch}" in allowed for patch in _PATCHES) / len(_PATCHES)
 
 
+class _Tools(msgspec.Struct, frozen=True):
+    uv: dict[str, Any] = {}
+
+
 class _HeaderKeys(msgspec.Struct, forbid_unknown_fields=True, rename="kebab"):
     dependencies: tuple[str, ...] = ()
     requires_python: str = ""
-    tool: Any = None
+    tool: _Tools = _Tools()
 
 
 def parse_header(source: str, name: str) -> ScriptHeader:
@@ -48,9 +59,10 @@ def parse_header(source: str, name: str) -> ScriptHeader:
         document = parse_toml(_header_text(source), name)
         keys = document.convert(_HeaderKeys)
         document.check(_faults(keys))
-        return ScriptHeader(list(keys.dependencies), str(SpecifierSet(keys.requires_python)))
+        python = str(SpecifierSet(keys.requires_python))
+        return ScriptHeader(list(keys.dependencies), python, keys.tool.uv)
     except DocumentError as error:
-        raise InputError("bad-script", str(error)) from None
+        raise InputError("bad-script", without_credentials(str(error))) from None
     except ValueError as error:
         raise InputError("bad-script", f"{name}: the script's header is invalid: {error}") from None
 
@@ -79,12 +91,16 @@ def _header_text(source: str) -> str:
 
 
 def _faults(keys: _HeaderKeys) -> Iterator[KeyFault]:
-    if isinstance(keys.tool, dict) and keys.tool.get("uv"):
+    for key in keys.tool.uv:
+        if key not in _UV_KEYS:
+            message = f"{key} is not supported in [tool.uv] of a script; put it in a uv.toml"
+            yield KeyFault(("tool", "uv", key), message)
+    if re.search(r"https?://(?![^\s/]*\$\{)[^\s/'\"]*@", repr((keys.tool.uv, keys.dependencies))):
         message = (
-            "[tool.uv] is not supported; put indexes and other settings in a uv.toml in the "
-            "working directory, and write a source as a dependency 'NAME @ URL'"
+            "a URL in the header has credentials, which would reach the nodes with the script; "
+            "put them in ~/.netrc, or in UV_INDEX_NAME_USERNAME and UV_INDEX_NAME_PASSWORD"
         )
-        yield KeyFault(("tool", "uv"), message)
+        yield KeyFault(("tool", "uv") if "@" in repr(keys.tool.uv) else ("dependencies",), message)
     try:
         SpecifierSet(keys.requires_python)
     except InvalidSpecifier as error:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshd.host.dependencies.index_settings import index_settings
+from meshd.host.dependencies.origins import Origins
 from meshd.host.dependencies.resolve import check_requirements
 from meshd.host.dependencies.script_header import ScriptHeader, parse_header
 from meshd.host.jobfiles.read import read_job
@@ -74,10 +75,10 @@ def test_requirements_may_be_the_text_of_a_file_but_not_options() -> None:
 def test_index_of_pip_is_used_unless_uv_has_its_own(tmp_path: Path) -> None:
     (tmp_path / "pip.conf").write_text("[global]\nindex-url = https://a%40b@pip.invalid/simple\n")
     environ = {"HOME": str(tmp_path), "PIP_CONFIG_FILE": str(tmp_path / "pip.conf")}
-    first = index_settings(environ, tmp_path)
+    first = index_settings(environ, Origins(tmp_path))
     assert first.environment["UV_INDEX_URL"] == "https://a%40b@pip.invalid/simple"
     (tmp_path / "uv.toml").write_text('[[index]]\nurl = "https://uv.invalid/simple"\n')
-    second = index_settings(environ, tmp_path)
+    second = index_settings(environ, Origins(tmp_path))
     assert "UV_INDEX_URL" not in second.environment
     assert first.fingerprint != second.fingerprint
 
