@@ -120,7 +120,7 @@ class ExecutorSession:
             MeshError: The daemon's reason for refusing the executor.
         """
         self._names = self._modules.names()
-        self._first_settings = frame(FrameKind.SETTINGS, (self._inheritance.changed_settings(), {}))
+        self._first_settings = frame(FrameKind.SETTINGS, self._inheritance.snapshot(self._names))
         self._folder.open()
         rows = self.client.lines_of("/v1/executors", **request)
         opened = next(rows, None)
@@ -206,9 +206,7 @@ class ExecutorSession:
         with self.changed:
             if self._later_settings:
                 return
-            settings = self._inheritance.changed_settings()
-            variables = self._inheritance.suspect_variables(names)
-            self._later_settings = frame(FrameKind.SETTINGS, (settings, variables))
+            self._later_settings = frame(FrameKind.SETTINGS, self._inheritance.snapshot(names))
             for link in self.links.values():
                 link.prepare(names, ())
                 link.send(self._later_settings)
@@ -504,6 +502,12 @@ class ExecutorSession:
         if kind == FrameKind.ANSWERS:
             if link.files.staged:
                 message = [self._with_files(link, *answer) for answer in message]
+            if link.lost_writes:
+                failure = _raised(RuntimeError(link.lost_writes))
+                message = [
+                    (*x[:2], *(x[2:] if x[2] == Outcome.RAISED else failure)) for x in message
+                ]
+                link.lost_writes = ""
             self._on_answers(link, message, now)
         elif kind == FrameKind.SPLIT:
             with self.changed:
@@ -520,9 +524,10 @@ class ExecutorSession:
             error = BrokenMeshExecutor("initializer-failed", text)
             error.__cause__ = exception_of(message, node)
             self.abort(error)
+        elif lost := self._folder.commit(link.files, None, self._folder.opened):
+            text = f"the initializer failed on {link.started.node_name}: {lost}"
+            self.abort(BrokenMeshExecutor("initializer-failed", text))
         else:
-            if failure := self._folder.commit(link.files, None, self._folder.opened):
-                self._inheritance.warn(f"in the initializer, {failure}")
             with self.changed:
                 link.is_ready = True
                 if link.number in self.links:
@@ -539,7 +544,7 @@ class ExecutorSession:
         if error is not None and outcome[0] == Outcome.RAISED:
             self._inheritance.warn(str(error))
         elif error is not None:
-            outcome = (Outcome.RAISED, (pickle.dumps(error), str(error), "The call had returned."))
+            outcome = _raised(error)
         return number, took_ns, *outcome
 
     def _on_answers(self, link: WorkerLink, answers: list[Any], now: int) -> None:
@@ -576,6 +581,11 @@ def _nesting_error(reason: str) -> BrokenMeshExecutor:
     advice = "submit the inner calls from the main program, and pass their futures as arguments"
     message = f"an executor cannot be opened inside a call, because {reason}; {advice}"
     return BrokenMeshExecutor("nested-executor", message)
+
+
+def _raised(error: Exception) -> tuple[Any, ...]:
+    """Return the outcome and the value with which a call fails although it has returned."""
+    return Outcome.RAISED, (pickle.dumps(error), str(error), "The call had returned.")
 
 
 def _unpickled(

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ast
 import io
-import logging
 import pickle
 import re
 import sys
@@ -26,9 +25,9 @@ from msgspec.structs import replace
 
 from meshd.apps.executor.inheritance import Inheritance, interpreter_environment
 from meshd.apps.executor.job_pickles import JobPickles
-from meshd.apps.executor.job_settings import check_settings
+from meshd.apps.executor.job_settings import collect_settings
 from meshd.apps.executor.own_modules import OwnModules
-from meshd.apps.executor.pickling import Pickled, stored_values
+from meshd.apps.executor.pickling import Pickled
 from meshd.apps.executor.program import PROGRAM_FILE, worker_program
 from meshd.apps.executor.worker.batch import RESULTS_MAGIC
 from meshd.apps.executor.worker.definitions import load_results
@@ -71,8 +70,9 @@ sys.path[0] = os.path.abspath({PROGRAM_FILE!r})
 from {PACKAGE}.batch import main
 from {PACKAGE}.importer import CopyImporter
 modules = pickle.loads(__loader__.get_data("modules.pickle"))
-sys.meta_path.insert(0, CopyImporter(modules.get, modules))
-main(__loader__.get_data("function.pickle"))
+importer = CopyImporter(modules.get, modules)
+sys.meta_path.insert(0, importer)
+main(__loader__.get_data("function.pickle"), __loader__.get_data("settings.pickle"), importer)
 """
 """The source of that application's entry point."""
 
@@ -125,7 +125,7 @@ def build_function_job(job: Job, folder: Path, hash_seed: str = "") -> BuiltJob:
     for shard, (begin, end) in zip(shards, pairwise(bounds), strict=True):
         pickles.append(_pickle(pickler.of_batch, items[begin:end], "items"))
         shard["input"] = built.blobs.add(Content.of(pickles[-1]))
-    application = _application(pickles, Inheritance(environment, {}))
+    application = _application(pickles, pickler, Inheritance(environment, {}))
     for path, data in ((PROGRAM_FILE, worker_program()), (_FUNCTION_FILE, application)):
         built.spec["files"].append({"path": path, "cid": built.blobs.add(Content.of(data))})
     if built.blobs.parts:
@@ -204,24 +204,30 @@ def _pickle(dump: Callable[[object], Pickled], value: object, key: str) -> bytes
         data, needs = dump(value)
     except _PICKLING_ERRORS as error:
         raise InputError("bad-job-file", f"the job's {key} cannot be pickled: {error}") from error
-    if len(needs) > len(stored_values(needs)):
-        message = "a job gets a copy of a memmap or shared array, so its writes do not come back"
-        logging.getLogger("meshd").warning('%s; open it with mode="r"', message)
-    if stored_values(needs):
+    if needs:
         raise InputError("bad-job-file", "a stored value ends with its executor; pass the value")
     return data
 
 
-def _application(pickles: Sequence[bytes], inheritance: Inheritance) -> bytes:
+def _application(pickles: Sequence[bytes], pickler: JobPickles, inheritance: Inheritance) -> bytes:
     """Return the zip application of the first pickle, with the own modules that any refers to."""
+
+    def dump(value: object) -> bytes:
+        return _pickle(pickler.of_batch, value, "setting")
+
     modules = _modules_of(pickles)
+    while True:
+        settings = collect_settings(inheritance, pickles, modules, dump)
+        further = _modules_of(values) if (values := settings.pickles()) else {}
+        if further.keys() <= modules.keys():
+            break
+        modules |= further
     members = {
         "__main__.py": _MAIN.encode(),
         "function.pickle": pickles[0],
         "modules.pickle": pickle.dumps(modules),
+        "settings.pickle": dump(tuple(settings)),
     }
-    if changed := check_settings(inheritance, pickles, modules):
-        members["settings.txt"] = repr(changed).encode()  # This puts them into the shards' keys.
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w") as application:
         for path, contents in members.items():

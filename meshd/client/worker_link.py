@@ -91,6 +91,8 @@ class WorkerLink:
         self.parts: dict[int, bytearray] = {}
         """The pieces of large results that have arrived so far, by call number."""
         self.files = WorkerFiles()
+        self.lost_writes = ""
+        """Why writes to a shared array were lost, which fails the calls of the next answers."""
         self._modules = modules
         self._inheritance = inheritance
         self._folder = folder
@@ -150,7 +152,8 @@ class WorkerLink:
                     self.has_state = True
                 self.is_state_known = True
             case FrameKind.IMPORT:
-                self._outbox.put(frame(FrameKind.SOURCE, (message, self._modules.source(message))))
+                find = self._inheritance.values.get if ":" in message else self._modules.source
+                self._outbox.put(frame(FrameKind.SOURCE, (message, find(message))))
             case FrameKind.PART:
                 self.parts.setdefault(message[0], bytearray()).extend(message[1])
             case FrameKind.ANSWERS | FrameKind.SPLIT | FrameKind.HANDED_BACK | FrameKind.READY:
@@ -164,17 +167,12 @@ class WorkerLink:
         match kind:
             case FrameKind.WARNING:
                 self._inheritance.warn(f"{message} (on {self.started.node_name})")
-            case FrameKind.VARIABLES:
-                self._inheritance.on_fingerprints(message)
             case FrameKind.WRITES:
-                if warning := apply_writes(message):
-                    self._inheritance.warn(warning)
+                self.lost_writes = apply_writes(message) or self.lost_writes
             case FrameKind.FILE_PART:
                 self._folder.stage(self.files, message)
             case FrameKind.SAVED:
                 self.files.on_saved(message[0], FileChange(*message[1:]))
-            case FrameKind.MISSED:
-                self._folder.on_missed(message)
             case FrameKind.OUTSIDE:
                 self._check_shared(*message)
 

@@ -349,6 +349,7 @@ EXECUTORS = (
     Limit("executors on one daemon", "meshd.apps.executor:EXECUTORS_MAX", "", "executors-full"),
     Limit("workers of one executor", "meshd.apps.executor:WORKERS_MAX"),
     Limit("data sent with a package", "meshd.apps.executor:PACKAGE_DATA_BYTES_MAX", "bytes"),
+    Limit("changed variable of a module", "meshd.apps.executor:VALUE_BYTES_MAX", "bytes"),
     Limit("files sent with a package", "meshd.apps.executor:PACKAGE_FILES_MAX"),
     Limit(
         "files of other workers' calls that a worker holds",

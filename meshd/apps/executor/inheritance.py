@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import ast
 import ctypes
-import dis
 import itertools
 import logging
 import os
 import re
 import sys
-import threading
-import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from contextvars import ContextVar
-from functools import lru_cache
-from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from types import ModuleType
 
-from meshd.apps.executor.pickling import pickled
+from meshd.apps.executor.changed_variables import (
+    script_code,
+    sent_value,
+    source_of,
+    suspect_variables,
+)
+from meshd.apps.executor.pickling import Need, pickled, stored_values
 from meshd.apps.executor.worker.settings import SETTINGS
-from meshd.apps.executor.worker.variables import fingerprint
+from meshd.apps.executor.worker.variables import UNKNOWN, Change, Changes, SentValue, value_name
 from meshd.base.telemetry import telemetry_environment
 
 WARNINGS_MAX = 100
@@ -30,12 +28,15 @@ WARNINGS_MAX = 100
 
 _NOT_THE_SCRIPTS = (
     *("MESHD_", "KMP_", "PYTEST_", "PYDEVD_", "LC_CTYPE", "__CF_", "PYTHONHASHSEED"),
-    *("CLICOLOR", "FORCE_COLOR", "GIT_PAGER", "MPLBACKEND"),
+    *("CLICOLOR", "FORCE_COLOR", "GIT_PAGER", "MPLBACKEND", "XDG_"),
 )
 """The starts of the names of variables that Python, meshd, OpenMP, pytest and Jupyter set."""
 
-_ASSIGNMENT = re.compile(r"^(?!__)(\w+) *(?::[^=\n]+)?= *(.*(?:\n[ \t)\]}].*)*)", re.MULTILINE)
-"""An assignment at the top level of a module. Parsing a large package whole would take seconds."""
+_SWITCH = re.compile(r"-?[0-9.,]{0,5}|true|false|yes|no|on|off", re.IGNORECASE)
+"""The values of environment variables that are too plain to be secrets."""
+
+_TOP_LEVEL_ASSIGNMENT = r"^(?:if .*\n\s+)?(?:os\.)?environ(?:\.setdefault\(|\[)."
+"""Pattern of the text before the name of an environment variable that a module's import sets."""
 
 _SEED = "numpy.random.seed"
 """The function that seeds NumPy's global generator."""
@@ -56,9 +57,7 @@ def interpreter_environment(default_seed: int) -> dict[str, str]:
 
 
 class Inheritance:
-    """The settings that one executor's workers take over, and the warnings about the rest.
-
-    A job with a function uses only the warnings.
+    """The settings that the workers of one executor or job take over, and warnings of the rest.
 
     Args:
         given: The environment variables that the user has passed in `env`.
@@ -68,8 +67,13 @@ class Inheritance:
     def __init__(self, given: Mapping[str, str], defaults: Mapping[str, str]) -> None:
         self._given = given
         self._defaults = defaults
-        self._settings: dict[str, bytes] = {}
-        self._fingerprints: dict[tuple[str, str], int] = {}
+        self._settings: dict[str, bytes | str] = {}
+        self._changes: dict[tuple[str, str], Change] = {}
+        self._needs: list[Need] = []
+        """The shared arrays in the values, to which calls may write."""
+        self._switches: dict[str, str] = {}
+        self.values: dict[str, SentValue] = {}
+        """The values of the changed variables, for which workers ask by their `value_name`."""
         self._warned: set[str] = set()
 
     def warn(self, message: str) -> None:
@@ -79,32 +83,77 @@ class Inheritance:
             is_last = len(self._warned) == WARNINGS_MAX
             _log.warning("%s%s", message, " (further warnings are not shown)" if is_last else "")
 
-    def changed_settings(self) -> dict[str, bytes]:
-        """Return the pickles of the calling thread's settings that differ from the last time."""
+    def snapshot(self, own_names: frozenset[str]) -> tuple[object, ...]:
+        """Return the message of `FrameKind.SETTINGS`, with what has changed since the last one."""
+        modules = imported_modules(own_names)
+        return self._changed_settings(), self.environment(modules), self._changed_variables(modules)
+
+    def _changed_settings(self) -> dict[str, bytes | str]:
+        """Return the pickle of each of the calling thread's settings, or why there is none."""
         changed = {}
         for name, setting in SETTINGS.items():
             module = sys.modules.get(setting.module)
             if module is None or (name == "time zone" and "TZ" in self._given):
                 continue
             try:
-                data = pickled(setting.read(module)).data
+                data: bytes | str = pickled(setting.read(module)).data
             except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
-                self.warn(f"the script's {name} cannot be sent to workers: {error}")
-                continue
+                data = str(error)
             if data != self._settings.get(name):
                 changed[name] = self._settings[name] = data
         return changed
 
-    def warn_of_what_stays(self) -> None:
-        """Warn of the environment variables and of the random seed that the script has set."""
+    def _changed_variables(self, modules: dict[str, ModuleType]) -> Changes:
+        changes = {}
+        for key, change in suspect_variables(modules).items():
+            is_new = change[0] == UNKNOWN or change != self._changes.get(key)
+            if is_new and (value := sent_value(*key, self._pickle)) is not None:
+                self.values[value_name(*key, change[0])] = value
+                changes[key] = self._changes[key] = change
+        return changes, frozenset(modules)
+
+    def _pickle(self, value: object) -> bytes:
+        data, needs = pickled(value)
+        if stored_values(needs):
+            raise TypeError("a stored value travels only in a call")
+        self._needs += needs
+        return data
+
+    def environment(self, modules: dict[str, ModuleType]) -> tuple[dict[str, str], list[str]]:
+        """Return the arguments of `guard_environment`, for the variables that the code names.
+
+        The other variables that this process has set are mostly those of libraries.
+        """
+        if not (names := self._set_variables()):
+            return {}, []
+        texts = {c for code in script_code() for c in code.co_consts if isinstance(c, str)}
+        source = "\n".join(map(source_of, modules.values()))
+        named = []
+        for name in sorted(names - self._defaults.keys()):
+            # A worker repeats what the top level of a module does.
+            statement = rf"{_TOP_LEVEL_ASSIGNMENT}{re.escape(name)}\b"
+            is_used = f'"{name}"' in source or f"'{name}'" in source
+            if name in texts or (is_used and not re.search(statement, source, re.MULTILINE)):
+                named.append(name)
+        self._switches = {n: os.environ[n] for n in named if _SWITCH.fullmatch(os.environ[n])}
+        return self._switches, [name for name in named if name not in self._switches]
+
+    def has_set_zone(self) -> bool:
+        """Return whether the script has set `TZ`, and `env` does not."""
+        return "TZ" in _assigned_variables() and "TZ" not in self._given
+
+    def _set_variables(self) -> set[str]:
         ours = {**telemetry_environment(), **self._defaults}
-        names = {
+        return {
             name
             for name in _assigned_variables()
             - {"TZ", "TERM", "PAGER", "LINES", "COLUMNS", *self._given}
             if not name.startswith(_NOT_THE_SCRIPTS) and os.environ.get(name) != ours.get(name)
         }
-        if names := names - _named_variables:
+
+    def warn_of_what_stays(self) -> None:
+        """Warn of the environment variables and of the random seed that the script has set."""
+        if names := self._set_variables() - self._switches.keys() - _named_variables:
             _named_variables.update(names)
             message = "the script has set environment variables that do not reach the workers"
             self.warn(f"{message}: {', '.join(sorted(names))}; pass those that calls need in env=")
@@ -115,33 +164,15 @@ class Inheritance:
                 message = f"the seed of {_SEED} does not reach the workers"
                 self.warn(f"{message}; pass a seed to each call that needs one")
 
-    def suspect_variables(self, own_names: frozenset[str]) -> dict[str, list[str]]:
-        """Return the variables of modules that the script may have changed, by their module."""
-        found = set(_assigned_by_script())
-        for name, module in dict(sys.modules).items():
-            if name.partition(".")[0] in own_names and isinstance(module, ModuleType):
-                found.update((name, variable) for variable in _changed_globals(module))
-        paths: dict[str, list[str]] = {}
-        for name, path in sorted(found):
-            self._fingerprints[name, path] = fingerprint(name, path)
-            paths.setdefault(name, []).append(path)
-        return paths
 
-    def on_fingerprints(
-        self, fingerprints: Mapping[tuple[str, str], int | None], place: str = "an initializer"
-    ) -> list[tuple[str, str]]:
-        """Warn of the variables that have other values on a worker, and return them.
-
-        Args:
-            fingerprints: The worker's fingerprints by module and path, or None for unknown ones.
-            place: Where the user should repeat the change.
-        """
-        changed = [key for key, value in fingerprints.items() if value != self._fingerprints[key]]
-        for module, path in changed:
-            verb = "may have" if fingerprints[module, path] is None else "has"
-            message = f"the script {verb} changed {module}.{path}, but workers import {module}"
-            self.warn(f"{message} afresh; make the change in {place} too")
-        return changed
+def imported_modules(names: Iterable[str]) -> dict[str, ModuleType]:
+    """Return the imported modules below some top-level names."""
+    wanted = frozenset(names)
+    return {
+        name: module
+        for name, module in dict(sys.modules).items()
+        if name.partition(".")[0] in wanted and isinstance(module, ModuleType)
+    }
 
 
 def _assigned_variables() -> set[str]:
@@ -162,64 +193,3 @@ def _assigned_variables() -> set[str]:
     addresses = itertools.takewhile(bool, (entries[index] for index in itertools.count()))
     texts = [ctypes.string_at(address) for address in addresses if address < first]
     return {os.fsdecode(text.partition(b"=")[0]) for text in texts} & os.environ.keys()
-
-
-def _assigned_by_script() -> Iterator[tuple[str, str]]:
-    """Yield the module and path of each imported attribute that the script assigns."""
-    script = vars(sys.modules["__main__"])
-    functions = [each for each in list(script.values()) if type(each) is FunctionType]
-    codes = [each.__code__ for each in functions if each.__globals__ is script]
-    frame = sys._current_frames().get(threading.main_thread().ident or 0)
-    while frame is not None:
-        if frame.f_globals is script:
-            codes.append(frame.f_code)
-        frame = frame.f_back
-    for first, *rest in itertools.chain.from_iterable(map(_attribute_targets, codes)):
-        holder = script.get(first)
-        if isinstance(holder, type):
-            module = holder.__module__
-            rest.insert(0, holder.__qualname__)
-        else:
-            module = holder.__name__ if isinstance(holder, ModuleType) else "__main__"
-        if module in sys.modules and module not in ("__main__", "sys"):
-            yield module, ".".join(rest)
-
-
-@lru_cache(256)
-def _attribute_targets(code: CodeType) -> list[tuple[str, ...]]:
-    """Return the dotted names that code assigns, such as ("json", "dumps")."""
-    targets = []
-    chain: list[str] = []
-    for instruction in dis.get_instructions(code):
-        if instruction.opname in ("LOAD_NAME", "LOAD_GLOBAL"):
-            chain = [instruction.argval]
-        elif chain and instruction.opname == "LOAD_ATTR":
-            chain.append(instruction.argval)
-        elif instruction.opname != "EXTENDED_ARG":
-            if chain and instruction.opname == "STORE_ATTR":
-                targets.append((*chain, instruction.argval))
-            chain = []
-    nested = (each for each in code.co_consts if isinstance(each, CodeType))
-    return [*targets, *itertools.chain.from_iterable(map(_attribute_targets, nested))]
-
-
-def _changed_globals(module: ModuleType) -> Iterator[str]:
-    """Yield the globals that differ from their literal in the source, and context variables."""
-    variables = dict(vars(module))
-    yield from (name for name, value in variables.items() if type(value) is ContextVar)
-    with suppress(Exception):  # The file may be gone, and comparing runs the user's code.
-        source = Path(variables.get("__file__") or "").read_bytes()
-        for name, literal in _literals(source).items():
-            value = variables.get(name)
-            if type(value) is not type(literal) or value != literal:
-                yield name
-
-
-@lru_cache(256)
-def _literals(source: bytes) -> dict[str, Any]:
-    """Return the literals that the top level of a module assigns, by their names."""
-    literals = {}
-    for name, text in _ASSIGNMENT.findall(source.decode(errors="replace")):
-        with suppress(SyntaxError, ValueError, TypeError), warnings.catch_warnings(action="ignore"):
-            literals[name] = ast.literal_eval(text)
-    return literals

@@ -188,9 +188,9 @@ class _CanonicalPickler(CallPickler):
         return methods, data
 
     def _reduce_array(self, array: Any) -> Any:
-        """Note a shared array, but send a plain copy, since a job's writes do not come back."""
-        super()._reduce_array(array)
-        return NotImplemented
+        """Send a read-only copy of a shared array, since a job's writes would not come back."""
+        self._is_storing = True
+        return super()._reduce_array(array)
 
 
 def _is_reduced_as_set(kind: Any) -> bool:

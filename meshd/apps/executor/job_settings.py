@@ -1,6 +1,6 @@
-"""Finds the settings that a script has changed, which do not reach a job with a function.
+"""Collects the settings and variables that a script has changed, for a job with a function.
 
-An executor learns from its workers what a fresh import gives. A job needs its keys before any shard
+An executor's workers find out what a fresh import gives. A job needs its keys before any shard
 runs, so a local process takes the worker's place, and only if a variable may have changed.
 """
 
@@ -10,91 +10,124 @@ import os
 import pickle
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
 from functools import lru_cache
-from operator import attrgetter
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from types import ModuleType
+from typing import NamedTuple
 
-from meshd.apps.executor.inheritance import Inheritance
-from meshd.apps.executor.job_pickles import content_hash
+from meshd.apps.executor.changed_variables import sent_value, suspect_variables
+from meshd.apps.executor.inheritance import Inheritance, imported_modules
 from meshd.apps.executor.program import PROGRAM_FILE, worker_program
 from meshd.apps.executor.worker.frames import PACKAGE
 from meshd.apps.executor.worker.importer import ModuleReply
 from meshd.apps.executor.worker.settings import SETTINGS
-from meshd.apps.executor.worker.variables import fingerprint
+from meshd.apps.executor.worker.variables import UNKNOWN, Change, SentValue, value_name
 from meshd.base.child_python import python_command
 
 IMPORT_TIMEOUT_S = 30
 """Time after which the fresh import is given up, and all suspect variables count as changed."""
 
-_PLACE = "the job's function"
-"""The place in which the warnings advise a user to repeat a change."""
-
 _PROBE = f"""import os, pickle, sys, tempfile
 tempfile.tempdir = os.getcwd()
 sys.path.insert(0, os.path.abspath({PROGRAM_FILE!r}))
 from {PACKAGE}.importer import CopyImporter
-from {PACKAGE}.variables import fingerprint
+from {PACKAGE}.variables import fingerprint, variable_at
 modules, imports, variables = pickle.load(sys.stdin.buffer)
 sys.meta_path.insert(0, CopyImporter(modules.get, modules))
 with open("fingerprints", "w") as report:
     for name in imports:
         __import__(name)
-    report.write(" ".join(str(fingerprint(*each)) for each in variables))
+    report.write(" ".join(str(fingerprint(variable_at(m, path), m)) for m, path in variables))
 os._exit(0)
 """
 """The source of the process that imports modules as a worker does, and reports their variables."""
 
 
-def check_settings(
-    inheritance: Inheritance, pickles: Sequence[bytes], modules: Mapping[str, ModuleReply]
-) -> dict[str, str]:
-    """Warn of the changed settings that a job may use, and return a hash of each by its name.
+class JobSettings(NamedTuple):
+    """What a shard takes over from the script, in the order of the arguments of `_inherit`."""
+
+    settings: dict[str, bytes | str]
+    environment: tuple[dict[str, str], list[str]]
+    changes: dict[tuple[str, str], Change]
+    imported: list[str]
+    """The own modules that the script has imported, if any variable has changed."""
+    values: dict[str, SentValue]
+
+    def pickles(self) -> list[bytes]:
+        """Return the pickles of the variables, which may refer to further modules."""
+        parts = (v.values() if isinstance(v, dict) else [(0, v)] for v in self.values.values())
+        return [data for entries in parts for _, data in entries if isinstance(data, bytes)]
+
+
+def collect_settings(
+    inheritance: Inheritance,
+    pickles: Sequence[bytes],
+    modules: Mapping[str, ModuleReply],
+    dump: Callable[[object], bytes],
+) -> JobSettings:
+    """Return the changes that a job may depend on, which thus enter the keys of its shards.
 
     Args:
         pickles: The job's function and batches of items.
         modules: The caller's own modules that the job carries.
+        dump: Pickles a value reproducibly.
     """
-    inheritance.warn_of_what_stays()
+    own = imported_modules(modules)
     texts = [*pickles, pickle.dumps(modules)]
-    hashes = _check_libraries(inheritance, texts)
-    suspects = [
-        (module, path)
-        for module, paths in inheritance.suspect_variables(frozenset(modules)).items()
-        if _is_named(module.partition(".")[0], texts)
-        for path in paths
-    ]
+    environment = inheritance.environment(own)
+    inheritance.warn_of_what_stays()
+    changes = {}
+    values = {}
+    for key, change in _changed_variables(own, pickles, modules).items():
+        if (value := sent_value(*key, dump)) is not None:
+            changes[key] = change
+            values[value_name(*key, change[0])] = value
+    settings = _changed_options(inheritance, texts, dump)
+    return JobSettings(settings, environment, changes, sorted(own) if changes else [], values)
+
+
+def _changed_variables(
+    own: dict[str, ModuleType], pickles: Sequence[bytes], modules: Mapping[str, ModuleReply]
+) -> dict[tuple[str, str], Change]:
+    texts = [*pickles, pickle.dumps(modules)]
+    suspects = {
+        key: change
+        for key, change in suspect_variables(own).items()
+        if key[0] == "builtins" or _is_named(key[0].partition(".")[0], texts)
+    }
     if not suspects:
-        return hashes
-    own = (name for name in sorted(sys.modules) if name.partition(".")[0] in modules)
-    imports = [name for name in own if _is_named(name, pickles)] + [name for name, _ in suspects]
-    fresh = _fresh_fingerprints(pickle.dumps((modules, imports, suspects)))
-    reported = dict(zip(suspects, fresh, strict=True)) if fresh else dict.fromkeys(suspects)
-    for module, path in inheritance.on_fingerprints(reported, _PLACE):
-        hashes[f"{module}.{path}"] = _variable_hash(module, path)
-    return hashes
+        return {}
+    imports = [name for name in sorted(own) if _is_named(name, pickles)] + [m for m, _ in suspects]
+    fresh = _fresh_fingerprints(pickle.dumps((modules, imports, list(suspects))))
+    marks = dict(zip(suspects, fresh, strict=False))
+    changed = {k for k, (mark, *_) in suspects.items() if mark == UNKNOWN or mark != marks.get(k)}
+    # A module that a shard imports after a change may copy a value that the script's has not.
+    return {k: v for k, v in suspects.items() if k in changed or (changed and not v[1])}
 
 
 def _is_named(module: str, texts: Sequence[bytes]) -> bool:
     return any(module.encode() in text for text in texts)
 
 
-def _check_libraries(inheritance: Inheritance, texts: Sequence[bytes]) -> dict[str, str]:
-    """Warn of the changed options of libraries, which only an executor sends, and hash them."""
-    hashes = {}
+def _changed_options(
+    inheritance: Inheritance, texts: Sequence[bytes], dump: Callable[[object], bytes]
+) -> dict[str, bytes | str]:
+    """Return the pickles of the changed options of libraries, and of a time zone that was set."""
+    options: dict[str, bytes | str] = {}
     for name, setting in SETTINGS.items():
         library = setting.module
         has_defaults = library == "decimal" or library not in sys.stdlib_module_names
-        if has_defaults and library in sys.modules and _is_named(library, texts):
-            with suppress(Exception):  # Reading and pickling run the library's code.
+        is_used = has_defaults and library in sys.modules and _is_named(library, texts)
+        if is_used or (name == "time zone" and inheritance.has_set_zone()):
+            try:
                 if value := setting.read(sys.modules[library]):
-                    message = f"a job does not take over the script's {name}"
-                    inheritance.warn(f"{message}; make the change in {_PLACE} too")
-                    hashes[name] = content_hash(value)
-    return hashes
+                    options[name] = dump(value)
+            except Exception as error:  # noqa: BLE001 (reading and pickling run the library's code)
+                options[name] = str(error)
+    return options
 
 
 @lru_cache(1)
@@ -116,11 +149,3 @@ def _fresh_fingerprints(request: bytes) -> tuple[int, ...]:
         )
         return tuple(map(int, Path(folder, "fingerprints").read_bytes().split()))
     return ()
-
-
-def _variable_hash(module: str, path: str) -> str:
-    """Return a hash of a variable's whole value, or its fingerprint if it cannot be pickled."""
-    with suppress(Exception):  # Pickling runs the user's code.
-        value = attrgetter(path)(sys.modules[module])
-        return content_hash(value.get(None) if isinstance(value, ContextVar) else value)
-    return str(fingerprint(module, path))

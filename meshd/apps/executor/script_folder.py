@@ -8,6 +8,7 @@ is replaced only if the caller has not changed it since the call was submitted.
 from __future__ import annotations
 
 import errno
+import fnmatch
 import itertools
 import os
 import shutil
@@ -180,12 +181,6 @@ class ScriptFolder:
 
     # --- from workers ---------------------------------------------------------------------------
 
-    def on_missed(self, name: str) -> None:
-        """Warn if a call has looked in vain for a file that only the caller has."""
-        with suppress(OSError):
-            if name not in self._saved and self._inside(name).is_file():
-                self._warn(f"a call looked for {name}, which workers lack; name it in `files`")
-
     def stage(self, worker: WorkerFiles, part: bytes) -> None:
         """Write the next piece of the file that is arriving. An error waits for the commit."""
         staged = worker.arriving
@@ -207,7 +202,11 @@ class ScriptFolder:
         for change, staged in worker.staged.pop(number, ()):
             with self._lock:
                 try:
-                    self._apply(worker, change, staged, since)
+                    if change.kind in ("miss", "list"):
+                        fault = self._lacked(change)
+                    else:
+                        fault = self._apply(worker, change, staged, since)
+                    failure = failure or fault
                 except OSError as error:
                     message = f"a call's file cannot be saved in {self.root}: {error.strerror}"
                     failure = failure or OSError(error.errno, message, change.path)
@@ -215,6 +214,23 @@ class ScriptFolder:
                     staged.discard()
                     worker.committed += 1
         return failure
+
+    def _lacked(self, search: FileChange) -> OSError | None:
+        """Return an error if a call has searched in vain for a file that the caller had."""
+        names = [search.path]
+        with suppress(OSError):
+            if search.kind == "list":
+                folder = self._inside(search.path) if search.path else self.root
+                absent = {each.name for each in folder.iterdir()} - {*search.base.split("/")}
+                found = fnmatch.filter(absent, search.version)
+                # Hidden files are never meant, and modules travel in another way.
+                found = [name for name in found if name[0] != "." and not name.endswith(".py")]
+                names = [str(Path(search.path, name)) for name in sorted(found)]
+            for name in names:
+                if name not in self._saved and self._inside(name).is_file():
+                    message = "a call looked for a file that workers lack; name it in `files`"
+                    return OSError(errno.ENOENT, message, name)
+        return None
 
     def _inside(self, name: str) -> Path:
         """Return the real path of a file, or raise OSError if it is not below the folder."""
@@ -225,28 +241,28 @@ class ScriptFolder:
 
     def _apply(
         self, worker: WorkerFiles, change: FileChange, staged: _Staged, since: FolderMark
-    ) -> None:
+    ) -> OSError | None:
+        """Apply a change, and return an error if it conflicts with a file of the caller."""
         if change.kind == "discard":
-            return
+            return None
         target = self._inside(change.path)
         if change.kind == "mkdir":
             target.mkdir(parents=True, exist_ok=True)
             self._folders.setdefault(change.path, False)
             self._journal.append(change.path)
-            return
+            return None
         if change.kind == "rmdir":
             with suppress(OSError):  # Other calls, or the caller, have files in it.
                 target.rmdir()
                 self._forget_folder(change.path)
-            return
+            return None
         is_current = self._is_current(change, target)
         version = change.version
         if change.kind == "append":
             _append(self._contents(staged), target, change.mode)
             version = version if is_current else f"{version}+"
         elif not is_current and (reason := self._conflict(change, target, since)):
-            self._keep_aside(change, staged, reason)
-            return
+            return OSError(errno.EEXIST, self._keep_aside(change, staged, reason))
         elif change.kind == "delete":
             (self.root / change.path).unlink(missing_ok=True)
         else:
@@ -254,6 +270,7 @@ class ScriptFolder:
         self._record(change.path, version, is_log=change.kind == "append")
         if change.path not in worker.sizes:  # Otherwise an older version may be on its way.
             worker.versions[change.path] = change.version
+        return None
 
     def _contents(self, staged: _Staged) -> Path:
         if staged.path is None and staged.error is None:  # An empty file has no pieces.
@@ -285,14 +302,14 @@ class ScriptFolder:
             return ""
         return "the call did not have its present contents, and may have meant to add to them"
 
-    def _keep_aside(self, change: FileChange, staged: _Staged, reason: str) -> None:
+    def _keep_aside(self, change: FileChange, staged: _Staged, reason: str) -> str:
+        """Keep a call's version of a file under another name, and return the error's message."""
         if change.kind == "delete":
-            self._warn(f"a call deleted {change.path}, which is kept because {reason}")
-            return
+            return f"a call deleted {change.path}, which is kept because {reason}"
         names = (f"{change.path}.from-call-{count}" for count in itertools.count(1))
         name = next(name for name in names if not os.path.lexists(self.root / name))
         _replace(self._contents(staged), self._inside(name), change.mode)
-        self._warn(f"{change.path} is kept because {reason}; the call's version is {name}")
+        return f"{change.path} is kept because {reason}; the call's version is {name}"
 
     # --- to workers -----------------------------------------------------------------------------
 

@@ -51,7 +51,7 @@ def _base_of(owner: object) -> Any:
 
 
 def apply_writes(writes: ArrayWrites) -> str:
-    """Write the elements that calls have changed, and return a warning or ""."""
+    """Write the elements that calls have changed, and return why some are lost, or ""."""
     token, indexes, old, new = writes
     shared = _ARRAYS.get(token)
     if shared is None:
@@ -68,7 +68,7 @@ def apply_writes(writes: ArrayWrites) -> str:
     if not is_stale:
         return ""
     message = f"several calls wrote to the same elements of the memmap {name}, each in its own copy"
-    return f"{message}, and the last write counts; give each call its own elements"
+    return f"{message}, so all but the last write are lost; give each call its own elements"
 
 
 def _is_closed(array: Any) -> bool:

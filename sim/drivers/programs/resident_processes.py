@@ -228,6 +228,8 @@ def _install_stable_jobs(changes: Replacements) -> None:
     changes.replace(function_job, "_modules_of", _without_code_folder, resident_run)
     # The variables and the seed that the test has set are not those of the program's process.
     changes.replace(Inheritance, "warn_of_what_stays", lambda *_: None, resident_run)
+    changes.replace(Inheritance, "environment", lambda *_: ({}, []), resident_run)
+    changes.replace(Inheritance, "has_set_zone", lambda *_: False, resident_run)
 
 
 def _without_code_folder(run: ResidentRun, real: Any, *arguments: Any) -> Any:

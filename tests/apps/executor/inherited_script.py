@@ -12,6 +12,7 @@ import atexit
 import contextlib
 import csv
 import decimal
+import functools
 import gc
 import json
 import locale
@@ -95,6 +96,9 @@ QUESTIONS = {
     "decorators": lambda: (doubled("3"), managed().__enter__(), quiet()),
     "passed variable": lambda: os.environ["PASSED"],
     "working directory": lambda: Path("own/saved").write_text("saved"),
+    "module variables": lambda: (tuning.RATE, tuning.USER.get(), tuning.FILLED),
+    "patches": lambda: (textwrap.fill("a\nb"), textwrap.shorten("a  b", 9)),
+    "switch": lambda: os.environ.get("SWITCH"),
     "threads": lambda: "the script's" in [each.name for each in threading.enumerate()],
     "atexit": lambda: bool(atexit.register(print, "a worker's exit")),
 }
@@ -128,7 +132,10 @@ def change_settings():
     threading.Thread(target=time.sleep, args=(600,), name="the script's", daemon=True).start()
     tuning.RATE = 5
     tuning.USER.set("ann")
-    textwrap.dedent = lambda text: text
+    textwrap.fill = lambda text: text
+    shorten = textwrap.shorten
+    textwrap.shorten = functools.wraps(shorten)(lambda *words: shorten(*words).upper())
+    os.environ["SWITCH"] = "1"
 
 
 def refusals(pool):
@@ -163,5 +170,7 @@ with pool:
     answers["working directory"] = Path("own/saved").read_text()
     if sys.argv[1] == "mesh":
         answers |= refusals(pool)
+        read = pool.submit(os.getenv, "SET_BEFORE_IMPORT")
+        answers["environment variable"] = str(read.exception())
         answers["environment"] = pool.submit(lambda: dict(os.environ)).result()
 sys.stdout.write(json.dumps(answers))

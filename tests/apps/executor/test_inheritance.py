@@ -37,7 +37,7 @@ INHERITED = (
     *("recursion limit", "digits", "socket timeout", "garbage collection", "logging", "random"),
     *("numpy errors", "numpy printing", "pandas options", "argv", "path", "optimization"),
     *("signal handlers", "resource limits", "decorators", "passed variable", "threads", "atexit"),
-    "working directory",
+    *("working directory", "module variables", "patches", "switch"),
 )
 """The questions of `inherited_script.py` to which a process pool is the authority."""
 
@@ -52,6 +52,7 @@ REFUSED = {
     "Manager": "cannot reach the script's Manager",
     "SharedMemory": "cannot reach the script's SharedMemory",
     "context variable": "ContextVar",
+    "environment variable": "SET_BEFORE_IMPORT, which may be a secret",
 }
 """The words that name the cause, for each object that cannot be sent."""
 
@@ -60,10 +61,18 @@ REFUSED = {
 def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("inherit")
     try:
-        up(folder, "--name", "ann", "--allow-command", "--slots", "2")
-        yield folder
+        (folder / "shared").mkdir()
+        share = f"--share={folder}/shared:rw"
+        up(folder / "home", "--name", "ann", "--allow-command", "--slots", "2", share)
+        yield folder / "home"
     finally:
-        meshd("down", home=folder)
+        meshd("down", home=folder / "home")
+
+
+@pytest.fixture
+def seen(home: Path) -> Path:
+    """Return an empty folder that workers can see and write too."""
+    return Path(tempfile.mkdtemp(dir=home.parent / "shared"))
 
 
 @pytest.fixture(scope="module")
@@ -102,10 +111,31 @@ class TestScript:
 
     def test_warnings_name_what_stays_and_nothing_else(self, runs: dict[str, Any]) -> None:
         causes = [": SET_BEFORE_IMPORT; pass those that calls need in env=", "numpy.random.seed"]
-        causes += ["textwrap.dedent", "tuning.RATE", "tuning.USER"]
-        assert [sum(cause in line for line in runs["warnings"]) for cause in causes] == [1] * 5
-        assert len(runs["warnings"]) == 5
+        assert [sum(cause in line for line in runs["warnings"]) for cause in causes] == [1] * 2
+        assert len(runs["warnings"]) == 2
         assert "secret-value" not in json.dumps(runs)
+
+
+def test_changed_variables_travel_or_raise(home: Path, tmp_path: Path) -> None:
+    run = subprocess.run(
+        [sys.executable, "-P", Path(__file__).with_name("changing_script.py")],
+        cwd=tmp_path,
+        env=os.environ | {"MESHD_HOME": str(home)},
+        capture_output=True,
+        text=True,
+        timeout=HUNG_S,
+        check=False,
+    )
+    assert run.returncode == 0, run.stderr
+    answers = json.loads(run.stdout)
+    assert answers["script"]["same"]["price"] == 190
+    for seen in (answers["executor"], answers["job"]):
+        assert seen["same"] == answers["script"]["same"]
+        assert seen["random"] != answers["script"]["random"]
+        for name in ("tariff.HOOK", "tariff.CONFIG['lock']", "TOKEN"):
+            assert name in seen[name] and "secret-value" not in seen[name]
+    assert answers["initializer"] == [20, 6]
+    assert "read-only" in answers["memmap"]
 
 
 def test_variables_are_found_without_the_c_library(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -228,8 +258,10 @@ class TestFolder:
         Path("plots/old").write_text("old")
         pool.workers[0].submit(save, "plots/old", "new").result()
         assert Path("plots/old").read_text() == "new" and not caplog.messages
-        pool.workers[0].submit(os.listdir, "plots").result()
-        assert "lists the folder plots" in caplog.text
+        Path("plots/other").touch()
+        for _ in range(2):
+            with pytest.raises(FileNotFoundError, match=r"workers lack.*plots/other"):
+                pool.workers[0].submit(lambda: [*Path("plots").iterdir()]).result()
 
     def test_file_written_just_before_a_call_is_no_conflict(
         self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
@@ -253,24 +285,22 @@ class TestFolder:
             call.result()
         assert [path.read_text() for path in Path().glob("both*")] in (["0" * 9], ["1" * 9])
 
-    def test_file_that_the_caller_has_changed_is_kept(
-        self, pool: MeshExecutor, tmp_path: Path, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    def test_file_that_the_caller_has_changed_is_kept(self, pool: MeshExecutor, seen: Path) -> None:
         worker = pool.workers[0]
-        with gate_on(pool.workers[1], tmp_path) as gate:
+        with gate_on(pool.workers[1], seen) as gate:
             calls = [worker.submit(lambda _: Path("mine").write_text("call"), gate)]
             calls.append(worker.submit(os.remove, "sent.txt"))
-            wait_for_next_file_time(tmp_path)
+            wait_for_next_file_time(seen)
             write("mine", "caller")
             write("sent.txt", "edited")
-        assert [call.result() for call in calls] == [4, None]
+        errors = [call.exception(HUNG_S) for call in calls]
         texts = [Path(name).read_text() for name in ("mine", "mine.from-call-1", "sent.txt")]
         assert texts == ["caller", "call", "edited"]
-        assert "mine is kept because your program" in caplog.text
-        assert "a call deleted sent.txt, which is kept" in caplog.text
+        assert "mine is kept because your program" in str(errors[0])
+        assert "a call deleted sent.txt, which is kept" in str(errors[1])
 
     def test_database_grows_across_workers_but_one_that_they_lack_is_kept(
-        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
+        self, pool: MeshExecutor
     ) -> None:
         def insert(name: str) -> Any:
             with closing(sqlite3.connect(name)) as database, database:
@@ -279,12 +309,13 @@ class TestFolder:
 
         assert [each.submit(insert, "new.db").result() for each in pool.workers * 2] == [1, 2, 3, 4]
         assert (insert("new.db"), insert("old.db"), insert("old.db")) == (5, 1, 2)
-        pool.submit(insert, "old.db").result()
-        assert insert("old.db") == 3 and "old.db is kept" in caplog.text
+        with pytest.raises(FileExistsError, match=r"old\.db is kept"):
+            pool.submit(insert, "old.db").result()
+        assert insert("old.db") == 3
 
     @pytest.mark.parametrize("probe", ["open", "exists", "is_file"])
     def test_call_that_missed_a_file_does_not_replace_it(
-        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture, probe: str
+        self, pool: MeshExecutor, probe: str
     ) -> None:
         def count(name: str) -> None:
             text = ""
@@ -296,38 +327,43 @@ class TestFolder:
 
         ledger = Path(f"ledger-{probe}")
         ledger.write_text("+++")
-        pool.submit(count, ledger.name).result()
+        with pytest.raises(FileNotFoundError, match=f"workers lack.*{ledger}"):
+            pool.submit(count, ledger.name).result()
         assert ledger.read_text() == "+++"
-        assert f"a call looked for {ledger}, which workers lack" in caplog.text
 
-    def test_listing_of_the_working_directory_is_reported(
-        self, pool: MeshExecutor, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    def test_listing_fails_only_if_it_lacks_a_file_of_the_caller(self, pool: MeshExecutor) -> None:
         Path("only-here.csv").touch()
-        assert pool.submit(lambda: list(Path().glob("only-*.csv"))).result() == []
-        assert "a call lists the working directory" in caplog.text
+        with pytest.raises(FileNotFoundError, match=r"only-here\.csv"):
+            pool.submit(lambda: list(Path().glob("only-*.csv"))).result()
+        pool.submit(save, "only-saved.out", "").result()
+        assert len(pool.submit(lambda: list(Path().glob("only-*.out"))).result()) == 1
+
+    def test_mapped_call_that_lacks_a_file_fails(self, pool: MeshExecutor) -> None:
+        Path("seen-150").touch()
+        with pytest.raises(FileNotFoundError, match="seen-150"):
+            list(pool.map(lambda n: Path(f"seen-{n}").exists(), range(300), timeout=HUNG_S))
 
     def test_nothing_leaves_the_folder(
-        self, pool: MeshExecutor, tmp_path: Path, caplog: pytest.LogCaptureFixture
+        self, pool: MeshExecutor, seen: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         worker = pool.workers[0]
-        Path("link").symlink_to(tmp_path / "target")
+        Path("link").symlink_to(seen / "target")
         with pytest.raises(PermissionError, match="symbolic link"):
             worker.submit(save, "link", "text").result()
         worker.submit(os.symlink, "log", "made-link").result()
         worker.submit(lambda: tempfile.mkstemp()[0] and Path.home().joinpath("x").touch()).result()
-        assert not [*tmp_path.iterdir(), *Path().glob("made-link"), *Path().glob(".*")]
+        assert not [*seen.iterdir(), *Path().glob("made-link"), *Path().glob(".*")]
         assert "made-link, which a call has saved, stays" in caplog.text
-        for name in ("../up", str(tmp_path / "absolute"), "plots/../log"):
+        for name in ("../up", str(seen / "absolute"), "plots/../log"):
             with pytest.raises(PermissionError):
                 pool._session._folder._inside(name)
 
     def test_file_that_stays_on_a_node_is_named(
-        self, pool: MeshExecutor, tmp_path: Path, caplog: pytest.LogCaptureFixture
+        self, pool: MeshExecutor, seen: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
-        pool.submit(save, str(tmp_path / "shared"), "text").result()
+        pool.submit(save, str(seen / "shared"), "text").result()
         assert not caplog.messages
-        next(iter(pool._session.links.values()))._check_shared(str(tmp_path / "absent"), 1)
+        next(iter(pool._session.links.values()))._check_shared(str(seen / "absent"), 1)
         assert "absent, which stays on ann" in caplog.text
 
     def test_full_disk_fails_the_call_and_keeps_the_old_file(self, pool: MeshExecutor) -> None:
@@ -360,7 +396,7 @@ class TestFolder:
         assert pool.workers[0].submit(os.path.getsize, "long").result() == len(line)
 
     def test_writes_to_shared_arrays_come_back(
-        self, pool: MeshExecutor, tmp_path: Path, caplog: pytest.LogCaptureFixture
+        self, pool: MeshExecutor, seen: Path, caplog: pytest.LogCaptureFixture
     ) -> None:
         table = np.memmap("table", "f8", "w+", shape=(3, 4), order="F")
         private = np.memmap("table", "f8", "c")
@@ -374,18 +410,17 @@ class TestFolder:
         assert np.array_equal(table, expected, equal_nan=True) and list(shared) == [0, 7]
         assert "read-only" in str(pool.submit(np.copyto, pool.put(table), 0).exception())
         assert not caplog.messages
-        with gate_on(pool.workers[1], tmp_path) as gate:
+        with gate_on(pool.workers[1], seen) as gate:
             calls = [pool.submit(lambda x, _: x.__iadd__(1), shared, gate) for _ in range(2)]
-        for call in calls:
-            call.result()
-        assert "several calls wrote to the same elements" in caplog.text
+        errors = [str(call.exception(HUNG_S)) for call in calls]
+        assert any("several calls wrote to the same elements" in error for error in errors)
 
-    def test_call_that_runs_again_appends_once(self, pool: MeshExecutor, tmp_path: Path) -> None:
+    def test_call_that_runs_again_appends_once(self, pool: MeshExecutor, seen: Path) -> None:
         def append_and_die_once() -> None:
             with Path("once").open("a") as file:
                 file.write("line\n")
-            if not (tmp_path / "died").exists():
-                (tmp_path / "died").touch()
+            if not (seen / "died").exists():
+                (seen / "died").touch()
                 os._exit(1)
 
         pool.submit(append_and_die_once).result(HUNG_S)

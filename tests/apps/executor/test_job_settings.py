@@ -1,4 +1,4 @@
-"""A job with a function warns of the settings that its script has changed, and keys on them."""
+"""A job with a function carries the settings that its script has changed, and keys on them."""
 
 from __future__ import annotations
 
@@ -30,30 +30,28 @@ def model(tmp_path, monkeypatch):
     del sys.modules["swept"]
 
 
-def test_changed_variable_is_named_and_its_whole_value_is_in_the_key(model, caplog):
+def test_changed_variable_has_its_whole_value_in_the_key(model):
     keys = []
     for model.GAIN in (2, [0] * 200 + [1], [0] * 200 + [2], 2):
         keys += keys_of(model.scale, [10])
     assert len(set(keys)) == 3 and keys[0] == keys[-1]
-    assert caplog.text.count("the script has changed swept.GAIN") == 4
 
 
-def test_what_an_import_changes_is_no_setting(model, caplog, monkeypatch):
+def test_what_an_import_changes_is_no_setting(model, monkeypatch):
     keys = keys_of(model.scale, [10])
-    assert "swept" not in caplog.text
-    monkeypatch.setattr("meshd.client.function_job.check_settings", lambda *_: {})
+    monkeypatch.setattr(job_settings, "suspect_variables", lambda *_: {})
     assert keys_of(model.scale, [10]) == keys
 
 
-def test_variable_counts_as_changed_if_the_import_times_out(model, caplog, monkeypatch):
+def test_variable_counts_as_changed_if_the_import_times_out(model, monkeypatch):
+    keys = keys_of(model.scale, [10])
+    job_settings._fresh_fingerprints.cache_clear()
     monkeypatch.setattr(job_settings, "IMPORT_TIMEOUT_S", 0)
-    keys_of(model.scale, [10])
-    assert "may have changed swept.REGISTRY" in caplog.text
+    assert keys_of(model.scale, [10]) != keys
 
 
-def test_options_of_a_library_count_only_if_the_job_names_it(caplog):
+def test_options_of_a_library_count_only_if_the_job_names_it():
     before = [keys_of(function, [1]) for function in (abs, decimal.Decimal)]
     with decimal.localcontext(prec=5):
         assert keys_of(abs, [1]) == before[0]
         assert keys_of(decimal.Decimal, [1]) != before[1]
-    assert "does not take over the script's decimal context" in caplog.text

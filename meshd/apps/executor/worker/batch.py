@@ -8,25 +8,47 @@ import pickle
 import reprlib
 import sys
 import traceback
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from .frames import PLAIN_TYPES
+from .importer import CopyImporter
 from .pickler import CALLER_PACKAGE, ScriptPickler
+from .settings import apply_settings
 from .start_method import fork_if_sockets_are_denied
 from .state import SCRIPT
+from .variables import Change, ChangedVariables, SentValue, guard_environment
 
 RESULTS_MAGIC = b"meshd values, Python "
 """The start of a shard's output. The version, a newline and the pickled list of results follow."""
 
 
-def main(function_pickle: bytes) -> None:
+def _inherit(
+    importer: CopyImporter,
+    settings: dict[str, bytes | str],
+    environment: tuple[dict[str, str], list[str]],
+    changes: dict[tuple[str, str], Change],
+    imported: list[str],
+    values: dict[str, SentValue],
+) -> None:
+    """Take over what the script has changed, or end the shard with the reason for failing to."""
+    guard_environment(*environment)
+    for failure in apply_settings(settings, unpickle).values():
+        sys.exit(failure)
+    variables = ChangedVariables(values.get, partial(SCRIPT.loads_value, unpickle=unpickle))
+    importer.around_import = variables.importing
+    variables.receive((changes, frozenset(imported)))
+
+
+def main(function_pickle: bytes, settings_pickle: bytes, importer: CopyImporter) -> None:
     """Read the batch from the shard's input, and write its results to `out/result`."""
     result = Path("out", "result").absolute()
     os.dup2(2, 1)  # What the function prints belongs in the job's log.
     items = Path("in", "0").read_bytes()
     fork_if_sockets_are_denied()
     SCRIPT.install()
+    _inherit(importer, *unpickle(settings_pickle))
     function = SCRIPT.loads(function_pickle, unpickle)
     values = []
     for index, item in enumerate(SCRIPT.loads(items, unpickle)):

@@ -36,7 +36,10 @@ _PRIVATE = {"TMPDIR": ".meshd-t", "HOME": ".meshd-h"}
 _SYSTEM = ("/dev/", "/proc/", "/sys/")
 """The folders whose entries are not ordinary files."""
 
-_AUDITED = frozenset({"open", "os.rename", "os.remove", "os.listdir", "os.scandir"})
+_GLOBS = ("glob.glob", "pathlib.Path.glob", "pathlib.Path.rglob")
+"""The audit events that announce the pattern for which folders are about to be listed."""
+
+_AUDITED = frozenset({"open", "os.rename", "os.remove", "os.listdir", "os.scandir", *_GLOBS})
 """The audit events that concern files."""
 
 _EVENT = struct.Struct("iIII")
@@ -115,7 +118,9 @@ class WorkerFolder:
         self._appending: set[str] = set()
         self._missed: dict[str, None] = {}
         """The paths that calls have looked for in vain, and which the caller may have."""
-        self._is_root_listed = False
+        self._searches: dict[tuple[str, str, str, str], None] = {}
+        """The start of a `FileChange` for each file or folder that this call may have lacked."""
+        self._pattern = "*"
         self._outside: dict[str, bool] = {}
         """Whether each file that calls have written outside the folder has been reported."""
         self._has_outside = False
@@ -150,6 +155,9 @@ class WorkerFolder:
         """Note how a call uses a path. This is the audit hook."""
         if event not in _AUDITED or self._is_scanning:
             return
+        if event in _GLOBS:
+            self._pattern = str(arguments[event != "glob.glob"]).rpartition("/")[2] or "*"
+            return
         if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
             self._note_search(arguments[0])
             return
@@ -158,7 +166,7 @@ class WorkerFolder:
         with suppress(TypeError, ValueError, OSError):  # The argument may be a descriptor.
             path = os.path.realpath(os.fsdecode(arguments[event == "os.rename"]))
             if event in ("os.listdir", "os.scandir"):
-                self._note_listing(path)
+                self._note_listing(path, self._pattern if event == "os.scandir" else "*")
             elif path.startswith(self._private) or "/__pycache__/" in path:
                 return
             elif path.startswith(f"{self._root}/") and not path.startswith(self._image):
@@ -167,31 +175,31 @@ class WorkerFolder:
                 self._outside.setdefault(path, False)
                 self._has_outside = True
 
-    def _note_listing(self, path: str) -> None:
-        if self._pipe.is_inherited:
+    def _note_listing(self, path: str, pattern: str) -> None:
+        """Report a folder that the user's code lists, in case the caller has more files in it."""
+        if self._pipe.is_inherited or (path not in HOLLOW and path.rstrip("/") != self._root):
             return
-        if path in HOLLOW:
-            HOLLOW.remove(path)
-            message = f"a call lists the folder {self._relative(path)}, whose files are not on"
+        if is_called_by_user():
+            entries = self._folders.get(path.rstrip("/"), ())
+            names = "/".join(entry.rpartition("/")[2] for entry in entries)
+            self._searches[self._relative(path), "list", names, pattern] = None
+        elif path in HOLLOW:
+            message = f"a library lists the folder {self._relative(path)}, whose files are not on"
             self._pipe.send(FrameKind.WARNING, f"{message} the worker; name it in `files`")
-        elif path.rstrip("/") == self._root and not self._is_root_listed and is_called_by_user():
-            self._is_root_listed = True
-            message = "a call lists the working directory, which on a worker has only the `files`"
-            self._pipe.send(FrameKind.WARNING, f"{message} and what calls have saved")
 
     def _note_search(self, name: Any) -> None:
         """Report a missing file that a call wants to read, in case the caller has it."""
         with suppress(TypeError, ValueError, OSError):  # The name may be a descriptor.
             path = os.path.abspath(os.fsdecode(name))  # noqa: PTH100 (`Path` would be slower)
             is_inside = path.startswith(f"{self._root}/") and not path.startswith(self._private)
-            if not is_inside or path in self._missed or path in self._files:
+            if not is_inside or path in self._files:
                 return
             if "/__pycache__/" in path or os.path.lexists(path) or self._pipe.is_inherited:
                 return
             self._missed[path] = None
             if len(self._missed) > MISSED_MAX:
                 del self._missed[next(iter(self._missed))]
-            self._pipe.send(FrameKind.MISSED, self._relative(path))
+            self._searches[self._relative(path), "miss", "", ""] = None
 
     def _note_write(self, path: str, flags: int) -> None:
         if flags & os.O_TRUNC:
@@ -203,16 +211,21 @@ class WorkerFolder:
 
     def is_quiet(self) -> bool:
         """Return whether the folder is known not to have changed since it was last sent."""
-        return self._inotify.is_quiet()
+        return not self._searches and self._inotify.is_quiet()
 
     def send_changes(self, number: int | None) -> None:
         """Send what has changed as the effects of a call, or of the initializer for None."""
+        self._pattern = "*"
         if not self._has_outside and self.is_quiet():
             return
         if self._pipe.is_inherited:  # A forked child must leave the events to the worker.
             return
         if self._has_outside:
             self._report_outside()
+        for search in list(self._searches):
+            del self._searches[search]
+            self._sent += 1
+            self._pipe.send(FrameKind.SAVED, (number, *search, 0))
         paths = self._inotify.changed()
         if paths == []:
             return

@@ -62,13 +62,13 @@ class FrameKind(IntEnum):
     MODULES = 7
     """The top-level names of the caller's own modules."""
     SOURCE = 8
-    """The reply to `IMPORT`: a top-level module's name, and its `ModuleReply`."""
+    """The reply to `IMPORT`: the name, and its `ModuleReply` or `SentValue`."""
     STOP = 9
     """The numbers of calls to interrupt, or to hand back if they have not started."""
     LOGGING = 10
     """The caller's `LogSettings`."""
     SETTINGS = 11
-    """The pickles of process settings by name, and the paths of variables to report by module."""
+    """The pickles of process settings by name, the environment to guard, and the `Changes`."""
     FILES = 12
     """The number of the worker's changes that the caller has handled, and a list of entries.
 
@@ -86,15 +86,13 @@ class FrameKind(IntEnum):
     OUTPUT = 20
     """The file descriptor, 1 or 2, and the bytes that a call has written to it."""
     IMPORT = 21
-    """The name of one of the caller's modules that the worker needs."""
+    """The name of one of the caller's modules, or a `value_name`, that the worker needs."""
     RECORD = 22
     """The attributes of a `logging.LogRecord`."""
     STATE = 23
     """Whether the calls answered so far have left state that a replacement would lack."""
     WARNING = 24
     """A message for the caller's log."""
-    VARIABLES = 25
-    """The fingerprints of variables that `SETTINGS` has named, by module and path."""
     WRITES = 26
     """The `ArrayWrites` of calls to one shared array."""
     FILE_PART = 27
@@ -105,8 +103,6 @@ class FrameKind(IntEnum):
     """The path and the inode of a file that a call has written outside the worker's folder."""
     SPLIT = 30
     """Pairs of a span's number and the number of calls that it keeps. The rest is a new span."""
-    MISSED = 31
-    """The relative path of a file that a call has looked for, and which the worker lacks."""
 
 
 class FileChange(NamedTuple):
@@ -115,6 +111,9 @@ class FileChange(NamedTuple):
     path: str
     kind: str
     """One of "replace", "append", "edit", "delete", "mkdir", "rmdir" and "discard".
+
+    The kind "miss" reports a file that the call has not found, and "list" a folder that it has
+    listed. `base` then has the folder's entries between slashes, and `version` the glob pattern.
 
     An edit is any write that is not known to have ignored the file's earlier contents.
     """

@@ -15,6 +15,7 @@ import queue
 import sys
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import CodeType, ModuleType
@@ -41,6 +42,8 @@ class CopyImporter(importlib.abc.MetaPathFinder):
     def __init__(self, fetch: Callable[[str], ModuleReply], names: Iterable[str] = ()) -> None:
         self.names = frozenset(names)
         """The top-level names of the modules and packages that the caller provides."""
+        self.around_import: Callable[[str], AbstractContextManager[object]] = nullcontext
+        """Takes a module's name, and returns the context in which the module is executed."""
         self._fetch = fetch
         self._job_folder = Path.cwd()
         self._root = ""
@@ -63,7 +66,7 @@ class CopyImporter(importlib.abc.MetaPathFinder):
             return None
         spec = PathFinder.find_spec(fullname, path or [self._root])
         if spec is not None and spec.origin in self._origins and spec.origin.endswith(".py"):
-            spec.loader = _CopyLoader(fullname, spec.origin, self._origins[spec.origin])
+            spec.loader = _CopyLoader(fullname, spec.origin, self._origins[spec.origin], self)
         elif spec is not None and spec.origin is None and path is None:
             # A namespace package may have further portions among the node's packages.
             whole = PathFinder.find_spec(fullname, [self._root, *sys.path])
@@ -118,7 +121,7 @@ class CallerImporter(CopyImporter):
     """The import hook of an executor's worker, which asks the caller for a module's files."""
 
     def __init__(self, pipe: Pipe) -> None:
-        super().__init__(self._request)
+        super().__init__(self.request)
         self._pipe = pipe
         self._replies: dict[str, queue.SimpleQueue[ModuleReply]] = {}
 
@@ -126,7 +129,8 @@ class CallerImporter(CopyImporter):
         """Pass the caller's reply to the thread that is importing the module."""
         self._replies[name].put(reply)
 
-    def _request(self, name: str) -> ModuleReply:
+    def request(self, name: str) -> Any:
+        """Return the caller's `ModuleReply` for a module, or its `SentValue` for a variable."""
         if self._pipe.is_inherited:
             return None
         replies = self._replies.setdefault(name, queue.SimpleQueue())
@@ -137,9 +141,14 @@ class CallerImporter(CopyImporter):
 class _CopyLoader(SourceFileLoader):
     """Loads the copy of a module so that tracebacks name the file on the caller's machine."""
 
-    def __init__(self, fullname: str, path: str, origin: str) -> None:
+    def __init__(self, fullname: str, path: str, origin: str, importer: CopyImporter) -> None:
         super().__init__(fullname, path)
         self._origin = origin
+        self._importer = importer
+
+    def exec_module(self, module: ModuleType) -> None:
+        with self._importer.around_import(self.name):
+            super().exec_module(module)
 
     def get_code(self, fullname: str) -> CodeType:
         text = importlib.util.decode_source(self.get_data(self.path))

@@ -33,7 +33,7 @@ from .spans import RunningSpan, SpanItems, restored
 from .start_method import fork_if_sockets_are_denied
 from .state import SCRIPT, VALUES
 from .stopping import Interrupter
-from .variables import VariableReports
+from .variables import ChangedVariables, Changes, guard_environment
 
 WATCH_S = 0.05
 """Interval at which a running batch is checked, and its answers and output so far are sent."""
@@ -70,7 +70,10 @@ class CallRunner:
         folder: WorkerFolder,
     ) -> None:
         self._folder = folder
-        self._variables = VariableReports()
+        self._variables = ChangedVariables(importer.request, SCRIPT.loads_value)
+        importer.around_import = self._variables.importing
+        self._refusals: dict[str, str] = {}
+        """The message of each setting that has failed, and without which no call may run."""
         self._pipe = pipe
         self._outputs = outputs
         self._importer = importer
@@ -112,10 +115,21 @@ class CallRunner:
         with self._lock:
             self._batches.popleft()
 
-    def _inherit(self, settings: dict[str, bytes], variables: dict[str, list[str]]) -> None:
-        for failure in apply_settings(settings):
-            self._pipe.send(FrameKind.WARNING, failure)
-        self._variables.watch(variables)
+    def _inherit(
+        self,
+        settings: dict[str, bytes | str],
+        environment: tuple[dict[str, str], list[str]],
+        changes: Changes,
+    ) -> None:
+        guard_environment(*environment)
+        self._refusals = {name: why for name, why in self._refusals.items() if name not in settings}
+        self._refusals |= apply_settings(settings)
+        if warning := self._refusals.pop("signal handlers", ""):  # The signal ends the worker.
+            self._pipe.send(FrameKind.WARNING, warning)
+        try:
+            self._variables.receive(changes)
+        except Exception as error:  # noqa: BLE001 (imports and properties run the user's code)
+            self._refusals["variables"] = f"a worker cannot repeat the script's changes: {error!r}"
 
     def _set_up(self, environment: dict[str, str], initializer: bytes | None) -> None:
         os.environ.update(environment)
@@ -166,8 +180,6 @@ class CallRunner:
             outcome = Outcome.RAISED.value
             value = failure_of(error)
         self._folder.send_changes(number)
-        if fingerprints := self._variables.take():
-            self._pipe.send(FrameKind.VARIABLES, fingerprints)
         with self._lock:
             took_ns = time.monotonic_ns() - self._call_begun_at
             self._answers.append((number, took_ns, outcome, value))
@@ -205,6 +217,8 @@ class CallRunner:
             self._answers.append((number, took_ns, Outcome.PICKLED.value, data))
 
     def _load(self, data: bytes, is_reusable: bool) -> Callable[..., Any]:
+        if self._refusals:
+            raise RuntimeError("; ".join(self._refusals.values()))
         if is_reusable and self._function is not None and self._function[0] == data:
             return self._function[1]
         self._function = None

@@ -56,18 +56,28 @@ class ProcessSetting(NamedTuple):
     """Takes the module and the value."""
 
 
-def apply_settings(pickles: dict[str, bytes]) -> list[str]:
-    """Apply the caller's pickled settings, and return a warning for each that has failed."""
-    failures = []
+def apply_settings(
+    pickles: dict[str, bytes | str], unpickle: Callable[[bytes], Any] = pickle.loads
+) -> dict[str, str]:
+    """Apply the caller's settings, and return a message for each that has failed, by its name.
+
+    Args:
+        pickles: The pickle of each setting, or the reason why the caller could not make one.
+    """
+    failures = {}
     for name, data in pickles.items():
         setting = SETTINGS[name]
         try:
-            if (value := SCRIPT.loads(data)) != {}:
+            if isinstance(data, str):
+                import_module(setting.module)
+                raise pickle.PicklingError(data)
+            if (value := SCRIPT.loads(data, unpickle)) != {}:
                 setting.apply(import_module(setting.module), value)
         except Exception as error:  # noqa: BLE001 (libraries reject a value with any exception)
             # No call can depend on the settings of a library that the worker lacks.
             if not (isinstance(error, ImportError) and error.name == setting.module):
-                failures.append(f"a worker cannot take over the script's {name}: {error}")
+                message = f"a worker cannot take over the script's {name}, which calls may need"
+                failures[name] = f"{message}: {error}"
     return failures
 
 

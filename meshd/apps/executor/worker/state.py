@@ -7,6 +7,7 @@ import sys
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from types import CellType, FunctionType, ModuleType, WrapperDescriptorType
 from typing import Any
 
@@ -51,7 +52,7 @@ class StoredValues:
             if isinstance(data, str):
                 raise OSError(data)
             body, *buffers = _split(memoryview(data).toreadonly())
-            self._loaded[cid] = SCRIPT.loads_value(body, buffers)
+            self._loaded[cid] = SCRIPT.loads_value(body, partial(pickle.loads, buffers=buffers))
         return self._loaded[cid]
 
 
@@ -201,12 +202,12 @@ class ScriptState:
                     del self._recent[key]
                 namespace.is_used = False
 
-    def loads_value(self, data: memoryview, buffers: list[memoryview]) -> Any:
+    def loads_value(self, data: Any, unpickle: Callable[[Any], Any] = pickle.loads) -> Any:
         """Unpickle a stored value, which defines what is missing and changes nothing else."""
         was_loading_call = self.is_loading_call
         self.is_loading_call = False
         try:
-            return pickle.loads(data, buffers=buffers)
+            return unpickle(data)
         finally:
             self.is_loading_call = was_loading_call
 
