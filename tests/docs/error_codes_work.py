@@ -11,7 +11,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Check the path, which is relative to the job file.",
         ),
         "bad-requirement": (
-            "A Python requirement is invalid or unknown, conflicts, or has no wheel for the nodes.",
+            "A Python requirement is invalid or unknown, conflicts, or has no wheel for the nodes, "
+            "or the source that its project declares cannot be used.",
             "Change the requirement that the message names, or build a wheel for it.",
         ),
         "bad-script": (

@@ -66,6 +66,8 @@ def index_settings(environ: Mapping[str, str], origins: Origins) -> IndexSetting
     added["UV_INSECURE_HOST"] = " ".join(pip.get("trusted-host", "").split())
     added["SSL_CERT_FILE"] = pip.get("cert", "")
     links = [*environ.get("UV_FIND_LINKS", "").split(","), *_existing(pip.get("find-links", ""))]
+    links += origins.links
+    is_offline |= origins.is_offline
     environment = {name: value for name, value in added.items() if value} | dict(environ)
     if any(links):
         environment["UV_FIND_LINKS"] = ",".join(filter(None, links))

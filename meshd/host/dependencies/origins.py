@@ -22,8 +22,10 @@ from protocols.errors import InputError
 NAMED = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(?:\[[^\]]*\])?\s*([<>=!~(@][^;]*)?(?:;.*)?")
 """Pattern of a requirement (PEP 508), with groups for its name and for its version or URL."""
 
-INDEX_OPTION = re.compile(r"(-i|--index-url|--extra-index-url)[\s=]*[\"']?([^\s\"']+)[\"']?")
-"""Pattern of a line of a requirements file that names an index."""
+INDEX_OPTION = re.compile(
+    r"(-i|--index-url|--extra-index-url|-f|--find-links)[\s=]*[\"']?([^\s\"']+)[\"']?|--no-index"
+)
+"""Pattern of a line of a requirements file that says where packages are found."""
 
 _PYPI = "pypi.org/simple"
 """The address of the index that a lock file names unless its project has another."""
@@ -44,6 +46,10 @@ class Origins:
     """The indexes to which a source can refer."""
     unread: list[dict[str, Any]] = field(default_factory=list)
     """The indexes for all packages that uv does not find among its own settings."""
+    links: list[str] = field(default_factory=list)
+    """The folders of wheels that uv does not find among its own settings."""
+    is_offline: bool = False
+    """Whether a requirements file forbids indexes."""
     locked: dict[str, str] = field(default_factory=dict)
     """The URL of the index from which a lock file has each package, unless that is PyPI."""
     foreign: list[str] = field(default_factory=list)
@@ -93,19 +99,23 @@ class Origins:
                 break
         for folder in dict.fromkeys((self.folder, nearest)):
             if (file := folder / "requirements.txt").is_file():
-                lines = requirement_lines(re.sub(r"\\\r?\n", "", read_user_text(file)))
+                lines = _lines_of(file, set())
                 self._add_urls(lines, file)
                 if wanted & names_in(lines):
                     self._add_options(lines, folder)
         has_settings = any((folder / "uv.toml").is_file() for folder in folders)
-        self.is_declared |= has_settings or bool(self.unread or self.locked or self.foreign)
+        self.is_declared |= has_settings or bool(
+            self.unread or self.links or self.locked or self.foreign
+        )
 
     def _add_table(self, table: Mapping[str, Any], file: Path, *, is_read: bool) -> None:
         for name, source in table.get("sources", {}).items():
             self._add_source(name, source if isinstance(source, list) else [source], file)
         indexes = [*table.get("index", ()), *({"url": u} for u in table.get("extra-index-url", ()))]
         indexes += [{"url": table["index-url"], "default": True}] if "index-url" in table else []
-        self.is_declared |= bool(indexes or table.get("sources"))
+        self.is_declared |= bool(indexes or table.keys() & {"sources", "find-links"})
+        if not is_read:
+            self.links += [_absolute(link, file.parent) for link in table.get("find-links", ())]
         for index in (each | {"url": _absolute(each["url"], file.parent)} for each in indexes):
             if "name" in index:
                 self.named.setdefault(index["name"], index | {"explicit": True, "default": False})
@@ -142,8 +152,13 @@ class Origins:
 
     def _add_options(self, lines: Iterable[str], folder: Path) -> None:
         for match in filter(None, map(INDEX_OPTION.match, lines)):
-            url = _absolute(os.path.expandvars(match[2]), folder)
-            self.unread.append({"url": url, "default": match[1] != "--extra-index-url"})
+            url = _absolute(os.path.expandvars(match[2] or ""), folder)
+            if match[1] is None:
+                self.is_offline = True
+            elif match[1] in ("-f", "--find-links"):
+                self.links.append(url)
+            else:
+                self.unread.append({"url": url, "default": match[1] != "--extra-index-url"})
 
     def _add_locks(self, folder: Path) -> None:
         packages = _read_toml(folder / "uv.lock").get("package", ())
@@ -186,7 +201,7 @@ class Origins:
     def wheels(self) -> list[str]:
         """Return the paths of the local wheels among the sources."""
         paths = (entry.get("path") for _, entries in self.sources.values() for entry in entries)
-        return [path for path in paths if str(path).endswith(".whl")]
+        return [str(path) for path in paths if str(path).endswith(".whl")]
 
     def pinning_project(self, names: Iterable[str]) -> str:
         """Return a `pyproject.toml` that requires some of the packages from their sources.
@@ -246,6 +261,17 @@ def without_credentials(text: str) -> str:
     """Mask the user, the password and the query of every URL in a text."""
     text = re.sub(r"(?<=://)(?:[^\s/:]*:\S*|[^\s/]*)@", "****@", text)
     return re.sub(r"(://[^\s?]*\?)[^\s`'\")]+", r"\1****", text)
+
+
+def _lines_of(file: Path, seen: set[Path]) -> list[str]:
+    """Return the logical lines of a requirements file, and of the local files that it includes."""
+    seen.add(file.resolve())
+    lines = requirement_lines(re.sub(r"\\\r?\n", "", read_user_text(file)))
+    for line in list(lines):
+        match = re.fullmatch(r"(?:-r|--requirement|-c|--constraint)[\s=]*(.+)", line)
+        if match and (inner := file.parent / match[1]).is_file() and inner.resolve() not in seen:
+            lines += _lines_of(inner, seen)
+    return lines
 
 
 def _urls_in(requirements: Iterable[str]) -> dict[str, str]:

@@ -138,6 +138,13 @@ def test_changed_variables_travel_or_raise(home: Path, tmp_path: Path) -> None:
     assert "read-only" in answers["memmap"]
 
 
+def test_call_fails_without_a_setting(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    absent = inheritance.SETTINGS["locale"]._replace(read=lambda _: {"LC_TIME": "xx_YY"})
+    monkeypatch.setitem(inheritance.SETTINGS, "locale", absent)
+    with Mesh(home).executor(1) as executor, pytest.raises(RuntimeError, match="lacks xx_YY"):
+        executor.submit(abs, 1).result(HUNG_S)
+
+
 def test_variables_are_found_without_the_c_library(monkeypatch: pytest.MonkeyPatch) -> None:
     def missing(name: None) -> None:
         raise OSError

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from meshd.apps.executor import job_settings
+from meshd.apps.executor import changed_variables, job_settings
 from tests.apps.executor.keyed_scripts import keys_of
 
 pytestmark = pytest.mark.long
@@ -48,6 +48,14 @@ def test_variable_counts_as_changed_if_the_import_times_out(model, monkeypatch):
     job_settings._fresh_fingerprints.cache_clear()
     monkeypatch.setattr(job_settings, "IMPORT_TIMEOUT_S", 0)
     assert keys_of(model.scale, [10]) != keys
+
+
+def test_value_beyond_the_limit_is_replaced_by_the_reason(model, monkeypatch):
+    monkeypatch.setattr(changed_variables, "VALUE_BYTES_MAX", 1 << 20)
+    model.GAIN = bytes(1 << 20)
+    assert changed_variables.sent_value("swept", "GAIN", bytes) == model.GAIN
+    model.GAIN += b"x"
+    assert changed_variables.sent_value("swept", "GAIN", bytes) == "it exceeds 1 MiB"
 
 
 def test_options_of_a_library_count_only_if_the_job_names_it():

@@ -44,6 +44,10 @@ DECLARATIONS = {
     "uv.lock": {"ships/uv.lock": '[[package]]\nname = "calib"\nsource.registry = "../private"'},
     "pylock": {"ships/pylock.toml": '[[packages]]\nname = "calib"\nindex = "ROOT/private"'},
     "requirements": {"ships/requirements.txt": "--extra-index-url \\\n ROOT/private\nhigh\n"},
+    "included folder of wheels": {
+        "ships/requirements.txt": "-r base.txt\n",
+        "ships/base.txt": "--no-index\n-f ../private/calib\n--find-links=ROOT/public/high\nhigh",
+    },
 }
 """The files of projects that take `calib` from the private index."""
 

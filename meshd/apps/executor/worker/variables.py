@@ -143,7 +143,7 @@ class UnsentValue:
         vars(self)["_message"] = message
 
     def _refuse(self, *_: object, **__: object) -> NoReturn:
-        raise RuntimeError(self._message)
+        raise RuntimeError(vars(self)["_message"])
 
     __getattr__ = __setattr__ = __call__ = __bool__ = __len__ = __iter__ = __contains__ = _refuse
     __getitem__ = __setitem__ = __enter__ = __exit__ = __eq__ = __hash__ = __repr__ = _refuse
@@ -257,7 +257,7 @@ def value_name(module: str, path: str, mark: int) -> str:
 
 def _assign(module: str, path: str, value: Any, *, in_place: bool) -> None:
     holder, name = _place_of(module, path)
-    own = getattr(holder, name, ABSENT)
+    own: Any = getattr(holder, name, ABSENT)
     if value is ABSENT or own is value:
         return
     if type(own) is ContextVar:
