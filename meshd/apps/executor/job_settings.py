@@ -47,7 +47,7 @@ os._exit(0)
 
 
 class JobSettings(NamedTuple):
-    """What a shard takes over from the script, in the order of the arguments of `_inherit`."""
+    """The changes that a shard takes over, in the order of the arguments of `batch._inherit`."""
 
     settings: dict[str, bytes | str]
     environment: tuple[dict[str, str], list[str]]
