@@ -24,6 +24,7 @@ from meshd.apps.executor.fetches import FetchSplitter
 from meshd.apps.executor.pickling import FunctionCache, pack_value, pickled
 from meshd.apps.executor.worker import batch
 from meshd.apps.executor.worker.frames import FrameKind, FrameReader, raw_frame
+from meshd.apps.executor.worker.importer import CopyImporter
 from meshd.apps.executor.worker.results import failure_of
 from meshd.apps.executor.worker.state import NAMESPACES_MAX, SWEEP_BYTES, ScriptState, StoredValues
 from meshd.client import Limits, Placement, RemoteError
@@ -95,7 +96,8 @@ def test_a_job_keeps_each_result_of_a_function_that_reuses_its_buffer(
     with monkeypatch.context() as patch:
         patch.setattr(batch.os, "dup2", lambda *_: None)
         patch.setattr(batch.SCRIPT, "install", lambda: None)
-        batch.main(pickled(fill).data)
+        no_changes = pickled(({}, ({}, []), {}, [], {})).data
+    batch.main(pickled(fill).data, no_changes, CopyImporter({}.get))
     assert values_in([Path("out/result").read_bytes()]) == [[1], [2], [3]]
 
 
