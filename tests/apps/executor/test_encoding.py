@@ -97,7 +97,7 @@ def test_a_job_keeps_each_result_of_a_function_that_reuses_its_buffer(
         patch.setattr(batch.os, "dup2", lambda *_: None)
         patch.setattr(batch.SCRIPT, "install", lambda: None)
         no_changes = pickled(({}, ({}, []), {}, [], {})).data
-    batch.main(pickled(fill).data, no_changes, CopyImporter({}.get))
+        batch.main(pickled(fill).data, no_changes, CopyImporter({}.get))
     assert values_in([Path("out/result").read_bytes()]) == [[1], [2], [3]]
 
 
