@@ -120,7 +120,7 @@ class ExecutorSession:
             MeshError: The daemon's reason for refusing the executor.
         """
         self._names = self._modules.names()
-        self._first_settings = frame(FrameKind.SETTINGS, self._inheritance.snapshot(self._names))
+        self._first_settings = frame(FrameKind.SETTINGS, self._inheritance.snapshot(self._modules))
         self._folder.open()
         rows = self.client.lines_of("/v1/executors", **request)
         opened = next(rows, None)
@@ -206,7 +206,9 @@ class ExecutorSession:
         with self.changed:
             if self._later_settings:
                 return
-            self._later_settings = frame(FrameKind.SETTINGS, self._inheritance.snapshot(names))
+            self._later_settings = frame(
+                FrameKind.SETTINGS, self._inheritance.snapshot(self._modules)
+            )
             for link in self.links.values():
                 link.prepare(names, ())
                 link.send(self._later_settings)

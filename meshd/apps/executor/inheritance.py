@@ -18,6 +18,7 @@ from meshd.apps.executor.changed_variables import (
     source_of,
     suspect_variables,
 )
+from meshd.apps.executor.own_modules import OwnModules
 from meshd.apps.executor.pickling import Need, pickled, stored_values
 from meshd.apps.executor.worker.settings import SETTINGS
 from meshd.apps.executor.worker.variables import UNKNOWN, Change, Changes, SentValue, value_name
@@ -83,9 +84,11 @@ class Inheritance:
             is_last = len(self._warned) == WARNINGS_MAX
             _log.warning("%s%s", message, " (further warnings are not shown)" if is_last else "")
 
-    def snapshot(self, own_names: frozenset[str]) -> tuple[object, ...]:
+    def snapshot(self, own: OwnModules) -> tuple[object, ...]:
         """Return the message of `FrameKind.SETTINGS`, with what has changed since the last one."""
-        modules = imported_modules(own_names)
+        modules = imported_modules(own.names())
+        for name in own.edited():  # A value that differs from the new file is no change.
+            modules.pop(name, None)
         return self._changed_settings(), self.environment(modules), self._changed_variables(modules)
 
     def _changed_settings(self) -> dict[str, bytes | str]:

@@ -70,6 +70,11 @@ class OwnModules:
                     self._replies[name] = self._files_of(name)
             return self._replies.get(name) or None
 
+    def edited(self) -> list[str]:
+        """Return the imported modules that no worker gets, because their files have been edited."""
+        with self._lock:
+            return self._keep_sources(self._names)
+
     def _keep_sources(self, names: frozenset[str]) -> list[str]:
         """Read the imported modules below these names, and return those that have been edited."""
         edited = []
