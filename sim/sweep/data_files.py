@@ -52,7 +52,7 @@ class DataFiles:
     def recording(self, sources: Iterable[bytes]) -> Iterator[None]:
         """Record what is opened during a block, and the native files that some sources name."""
         _install_hook()
-        for name in {name for source in sources for name in _NATIVE_FILE.findall(source)}:
+        for name in _NATIVE_FILE.findall(b"\n".join(sources)):
             for place in (Path(), self._original):
                 self.add(place / os.fsdecode(name))
         _recordings.append(self)

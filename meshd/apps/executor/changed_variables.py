@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache
+from importlib.util import decode_source
 from pathlib import Path, PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -114,9 +115,9 @@ def _copy_of_patch(function: FunctionType) -> FunctionType:
 
 
 def source_of(module: ModuleType) -> str:
-    """Return the text of a module's file, or "" if that is gone."""
-    with suppress(OSError, TypeError):
-        return Path(vars(module).get("__file__") or "").read_text("utf-8-sig", "replace")
+    """Return the text of a module's file, or "" if that is gone or is no source."""
+    with suppress(OSError, TypeError, SyntaxError, ValueError):
+        return decode_source(Path(vars(module).get("__file__") or "").read_bytes())
     return ""
 
 

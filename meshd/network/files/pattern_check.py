@@ -99,11 +99,8 @@ def check_pattern(
     }
     if not partial:
         _refuse_lost(needed, missing, jobs)
-    if needed and not files:
-        raise MeshError("holder-gone", faults["holder-gone"][0])
-    for code, messages in faults.items():
-        if messages and not partial:
-            raise MeshError(code, f"{'; '.join(messages)}; {PARTIAL_REMEDY}")
+    if not partial or (needed and not files):
+        _refuse_faults(faults, has_files=bool(files))
     warnings = [*chain(*faults.values()), *_unchecked_jobs(pattern, jobs)]
     if remade:
         warnings.append(_describe_remade(remade, gone))
@@ -186,6 +183,13 @@ def _refuse_lost(
             advice = "start that node, or run the job that made it again, or give up all its "
             advice += f"outputs with `meshd job rm {job.job} --outputs`"
     raise MeshError("holder-gone", f"{message}; {advice}; {PARTIAL_REMEDY}")
+
+
+def _refuse_faults(faults: dict[str, list[str]], *, has_files: bool) -> None:
+    """Raise an error with the first code that has any messages."""
+    for code, messages in faults.items():
+        if messages:
+            raise MeshError(code, "; ".join([*messages, PARTIAL_REMEDY] if has_files else messages))
 
 
 def _gone_holders(pattern: str, needed: list[MatchedFile]) -> Iterator[str]:

@@ -61,8 +61,8 @@ REFUSED = {
 def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("inherit")
     try:
-        (folder / "shared").mkdir()
-        share = f"--share={folder}/shared:rw"
+        (folder / "gates").mkdir()
+        share = f"--share={folder}/gates:rw"
         up(folder / "home", "--name", "ann", "--allow-command", "--slots", "2", share)
         yield folder / "home"
     finally:
@@ -72,7 +72,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 @pytest.fixture
 def seen(home: Path) -> Path:
     """Return an empty folder that workers can see and write too."""
-    return Path(tempfile.mkdtemp(dir=home.parent / "shared"))
+    return Path(tempfile.mkdtemp(dir=home.parent / "gates"))
 
 
 @pytest.fixture(scope="module")

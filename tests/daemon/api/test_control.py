@@ -120,7 +120,7 @@ async def test_requests_reach_their_handlers(tmp_path: Path) -> None:
             "to": "bob",
             "port": "inbox",
             "stream": "",
-            "lifetime_s": 3600.0,
+            "lifetime_s": 604_800.0,
             "wait_s": 0.0,
             "urgent": False,
             "letter": 2,

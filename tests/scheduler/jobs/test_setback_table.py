@@ -30,8 +30,9 @@ def test_a_cause_is_free_as_often_as_promised(cause: Cause) -> None:
         Cause.BEYOND_REPAIR,
         Cause.INPUT_MISSING,
         Cause.RESULT_TOO_LARGE,
+        Cause.FILES_MISSING,
     )
-    limited = {Cause.DAMAGE: 3}
+    limited = {Cause.DAMAGE: 3, Cause.FILES_LOST: 2, Cause.FILES_UNFETCHED: 8}
     free = {**limited, **dict.fromkeys(charged, 0)}.get(cause, 20)
     are_free = [SETBACKS[each.cause].charge is Charge.NOTHING for each in judged([cause] * 20)]
     assert are_free == [True] * free + [False] * (20 - free)
