@@ -112,10 +112,10 @@ def _is_users(path: Path) -> bool:
 @cache
 def _installation() -> tuple[Path, ...]:
     """Return the folders of the system, of Python and its packages, and of meshd."""
-    libraries = (Path(os.__file__).parent, *(each for each in sys.path if "-packages" in each))
+    installed = (Path(each) for each in sys.path if "-packages" in each)
     ours = (Path(__file__).parents[2] / package for package in OUR_PACKAGES)
-    folders = (*_SYSTEM_FOLDERS, *libraries, *ours, *cache_roots())
-    return tuple(Path(folder).resolve() for folder in folders)
+    folders = (*map(Path, _SYSTEM_FOLDERS), Path(os.__file__).parent, *installed, *ours)
+    return tuple(folder.resolve() for folder in (*folders, *cache_roots()))
 
 
 @cache
