@@ -17,6 +17,9 @@ from meshd.host.jobfiles.schema import Stage, WorkSpec
 _BESIDE_INPUTS = re.compile(r"in(/(?!([0-9]+|state)(/|\Z)).+)?", re.DOTALL)
 """Pattern of the folder `in` and of the paths in it that are neither an input nor a checkpoint."""
 
+_UNUSED_RANGE = "'range' has no effect, because the command has neither {begin} nor {end}"
+"""The message about a range that no shard learns of."""
+
 
 def program_faults(
     work: WorkSpec, folder: Path, files: Collection[str]
@@ -81,8 +84,8 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
 def _placeholder_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each use of {begin} and the like that gives shards wrong work."""
     text = "\n".join(work.arguments)
-    if work.range is not None and not re.search(r"\{(begin|end)\}", text):
-        yield "range", "'range' has no effect, because the command has neither {begin} nor {end}"
+    if work.range and (work.shards or 1) > 1 and not re.search(r"\{(begin|end|shard)\}", text):
+        yield "range", f"{_UNUSED_RANGE}, so all shards would do the same work"
     if work.range is None and "{begin}" in text and "{end}" in text:
         yield "command", "{begin} and {end} are not replaced, because there is no 'range'"
     if match := re.search(rf"\$(\{{(?:{_placeholders(work)})\}})", text):
@@ -98,6 +101,8 @@ def _placeholders(work: WorkSpec) -> str:
 def placeholder_warnings(work: WorkSpec) -> Iterator[str]:
     """Yield a warning for each use of {shard} and the like that may not do what it seems to."""
     text = "\n".join(work.arguments)
+    if work.range is not None and not re.search(r"\{(begin|end)\}", text):
+        yield _UNUSED_RANGE
     names = _placeholders(work)
     for name, value in work.env.items():
         if match := re.search(rf"\{{({names})\}}", str(value)):

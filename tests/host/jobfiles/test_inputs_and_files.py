@@ -93,6 +93,7 @@ def test_a_single_fixed_batch_is_not_computed_twice(tmp_path):
 @pytest.mark.parametrize(
     ("keys", "warning"),
     [
+        ({"command": ("true",), "range": (0, 9)}, "'range' has no effect"),
         ({"command": ("env",), "env": {"SEED": "{shard}"}}, "not in the variable SEED"),
         ({"command": ("sh", "-c", "cat texts/a|wc -l")}, "'texts/a' is in the job's folder"),
         ({"command": ("cat",), "inputs": ("texts",)}, "texts/.hidden"),
@@ -110,7 +111,7 @@ def test_what_would_be_ignored_gets_a_warning(tmp_path, keys, warning):
     ("keys", "cause"),
     [
         ({"command": ("sh", "-c", "echo ${shard}")}, "would become $0"),
-        ({"command": ("true",), "range": (0, 9)}, "'range' has no effect"),
+        ({"command": ("true",), "range": (0, 9), "shards": 3}, "all shards would do the same"),
         ({"command": ("seq", "{begin}", "{end}")}, "no 'range'"),
     ],
 )
