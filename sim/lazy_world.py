@@ -19,6 +19,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 import protocols
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import (
     AddressesChanged,
     CloseLink,
@@ -39,7 +40,6 @@ from meshd.network.blobs.disk_effects import started_with
 from meshd.node.node import Node, work_at
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of

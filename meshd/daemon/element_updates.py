@@ -166,7 +166,7 @@ class ElementUpdater:
         """
         source = self._plan_source()
         now = self._clock.now()
-        earliest = self._context.node.router.steady.earliest(now)
+        earliest = self._context.node.cluster.steady.earliest(now)
         async with self._update_lock:
             sky = await trio.to_thread.run_sync(source.filed_sky, update.at)
             before = ElementSchedule(sky, source.updates.updates)

@@ -13,6 +13,8 @@ import trio
 
 from meshd.base.intake.places import name_of_place
 from meshd.base.names import fold
+from meshd.cluster.outages import FOREVER
+from meshd.cluster.retirements import retirements_in
 from meshd.core import (
     HeldVersion,
     Note,
@@ -40,8 +42,6 @@ from meshd.orbits.sky.changes import (
 from meshd.orbits.sky.places import site_in
 from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sky.versions import SkyVersion
-from meshd.routing.outages import FOREVER
-from meshd.routing.retirements import retirements_in
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.types import NodeId
 

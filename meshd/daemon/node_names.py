@@ -36,14 +36,15 @@ class NodeNames:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
 
     def name_of(self, node: NodeId) -> str:
         """Return a node's display name, or its id if the node is unknown."""
-        return self._router.directory.name_of(node)
+        return self._cluster.directory.name_of(node)
 
     def site_of(self, node: NodeId) -> str:
         """Return the satellite or station that a node represents, or "" if none is known."""
-        member = self._router.directory.members.get(node)
+        member = self._cluster.directory.members.get(node)
         return member.presence.site if member else ""
 
     def find(self, text: str, more: Iterable[NodeId] = ()) -> NodeId:
@@ -72,7 +73,7 @@ class NodeNames:
         return self._choose(text, [node for node in matches if node in listed] or matches)
 
     def _matches(self, text: str, more: Iterable[NodeId]) -> list[NodeId]:
-        members = self._router.directory.members
+        members = self._cluster.directory.members
         known = sorted({*members, *more, self._me})
         if in_base58(text) in known:
             return [in_base58(text)]
@@ -83,7 +84,7 @@ class NodeNames:
         return matches
 
     def _choose(self, text: str, matches: list[NodeId]) -> NodeId:
-        matches = [node for node in matches if not self._router.directory.is_gone(node)] or matches
+        matches = [node for node in matches if not self._cluster.directory.is_gone(node)] or matches
         if len(matches) > 1:
             message = f"{text!r} matches {len(matches)} nodes; give an id: {' '.join(matches)}"
             raise InputError("ambiguous-node", message)
@@ -92,19 +93,19 @@ class NodeNames:
         return matches[0]
 
     def _folded(self, node: NodeId) -> set[str]:
-        presence = self._router.directory.members[node].presence
+        presence = self._cluster.directory.members[node].presence
         return {fold(name) for name in (presence.name, presence.site) if name}
 
     def _unknown(self, text: str) -> NotFound:
         router = self._router
-        site = router.directory.site(in_base58(text))
+        site = router.cluster.directory.site(in_base58(text))
         with suppress(NotFound):
-            site = router.geometry.index_of(text) if site is None else site
+            site = router.cluster.geometry.index_of(text) if site is None else site
         if site is not None:
             if router.gossip_hops is None:  # Gossip brings every node, so no lookup can help.
                 return NotFound("unknown-node", _vacant(text))
-            return FarSite(router.geometry.names[site], site)
-        members = router.directory.members.values()
+            return FarSite(router.cluster.geometry.names[site], site)
+        members = router.cluster.directory.members.values()
         names = [n for m in members for n in (m.presence.name, m.presence.site) if n]
-        names += router.geometry.suggested_names()
+        names += router.cluster.geometry.suggested_names()
         return not_found("unknown-node", "node", text, sorted(set(names)))

@@ -14,9 +14,9 @@ from typing import Literal, NamedTuple, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.daemon.api.schema.passes import PassOutcome
 from meshd.network.forwarding.passes import EVIDENCE_NS
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.bounds import Count, Nanoseconds
 from protocols.types import SECOND, Duration, Instant
 

@@ -7,6 +7,7 @@ from itertools import islice, takewhile
 
 import trio
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import Effect, Event, FrameReceived, LinkLost, LinkReady, PlanLoaded
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.pass_log import PASSES_MAX, Excuse, PassLog, RecordedPass, SavedPasses
@@ -15,7 +16,6 @@ from meshd.host.adapters.threads import run_in_thread
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.own_contacts import CONTACTS_STEP_NS
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.errors import MALFORMED, MeshError
 from protocols.types import MINUTE, Instant, LinkId, NodeId
 
@@ -48,6 +48,7 @@ class PassWatch:
         self.warnings: dict[str, str] = {}
         self._context = context
         self._router = context.node.router
+        self._cluster = context.node.cluster
         self._plan: ContactPlan | None = None
         self._links: dict[NodeId, LinkId] = {}
         self._heard_at: dict[LinkId, Instant] = {}
@@ -121,7 +122,7 @@ class PassWatch:
         router = self._router
         before = self._in_view
         self._in_view = frozenset(sites)
-        for node in map(router.directory.node_at, sorted(self._in_view)):
+        for node in map(router.cluster.directory.node_at, sorted(self._in_view)):
             if node is not None and (contact := router.contact(node, now)) is not None:
                 is_new = before is not None and contact.peer not in before
                 yield contact._replace(begin=now if is_new else self.log.updated_at)
@@ -130,14 +131,14 @@ class PassWatch:
         self, contacts: Iterable[Contact], span: tuple[Instant, Instant], now: Instant
     ) -> Iterator[RecordedPass]:
         """Describe the contacts of a prediction, which are cut off at the ends of its `span`."""
-        geometry = self._router.geometry
+        geometry = self._cluster.geometry
         me = geometry.site_of(self._context.site)
-        outages = self._router.outages.all_interruptions(geometry.site_of)
+        outages = self._cluster.outages.all_interruptions(geometry.site_of)
         for peer, begin, finish, _ in contacts:
             if geometry.is_ground(me) and geometry.is_ground(peer):
                 continue
             is_laser = geometry.is_satellite(me) and geometry.is_satellite(peer)
-            node = self._router.directory.node_at(peer)
+            node = self._cluster.directory.node_at(peer)
             excuse: Excuse = ""
             if begin > now:
                 pass
@@ -174,7 +175,7 @@ class PassWatch:
 
     def _saved(self) -> SavedPasses:
         now = self.log.updated_at
-        node_at = self._router.directory.node_at
+        node_at = self._cluster.directory.node_at
         later = (c for c in self._planned() if c.begin > now + self.log.tolerance_ns)
         known = islice((contact for contact in later if node_at(contact.peer)), PASSES_MAX + 1)
         span = (now, now if self._plan is None else self._plan.end)

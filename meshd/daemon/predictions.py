@@ -97,6 +97,7 @@ class Predictions(ABC):
         self._context = context
         self._names = context.names
         self._router = context.node.router
+        self._cluster = context.node.cluster
         self.lock = trio.Lock()
         """A lock that allows one heavy query at a time, as each needs a core and much memory."""
 
@@ -138,7 +139,7 @@ class Predictions(ABC):
 
     async def geometry_at(self, at: Instant) -> Geometry:
         """Return a geometry whose positions are valid at an instant, if it has any."""
-        return self._router.geometry
+        return self._cluster.geometry
 
     async def fleet(self, sky: Sky) -> Fleet:
         """Return the fleet as load beacons describe it, without the nodes that are suspected."""
@@ -149,9 +150,13 @@ class Predictions(ABC):
         delays = router.peek_delays_from(context.me, now)
         for node, (beacon, issued_at) in context.node.scheduler.loads.view(now).items():
             site = site_in_sky(self._router, sky, node)
-            if site is None or site >= sky.n_satellites or node in router.directory.suspects:
+            if (
+                site is None
+                or site >= sky.n_satellites
+                or node in router.cluster.directory.suspects
+            ):
                 continue
-            if blocked := router.outages.blocked_starts(node, 0):
+            if blocked := router.cluster.outages.blocked_starts(node, 0):
                 fleet.outages[site] = blocked
             if beacon.kinds or node == context.me:
                 fleet.slots[site] = beacon.slots
@@ -230,7 +235,7 @@ class PlanPredictions(Predictions):
             if self._context.plan_source is None:
                 raise
         else:
-            if not self._router.geometry.names or self._own_plan((at, at + 1)):
+            if not self._cluster.geometry.names or self._own_plan((at, at + 1)):
                 note = prediction_note(self._router.plan)
                 return {**self._route_of_nodes(source, target, at), **note}
             names = self._names.site_of(source), self._names.site_of(target)
@@ -252,7 +257,7 @@ class PlanPredictions(Predictions):
             source, target = map(self._names.find, (ends.source, ends.target))
         except MeshError:  # The ends may be sites of the plan.
             return None
-        has_sky = bool(router.geometry.names)
+        has_sky = bool(router.cluster.geometry.names)
         is_covered = not has_sky or self._own_plan((at, at + 1))
         route = router.predict(source, target, at) if is_covered else None
         links = links_of(router, route) if route else []
@@ -281,8 +286,8 @@ class PlanPredictions(Predictions):
         plan = await self._plan(window)
         sites = self._site_at(plan, ends[0]), self._site_at(plan, ends[1])
         digest = source.sky.digest if source else plan.sky_digest
-        is_own = digest == router.plan_ids[0] and plan.names == router.geometry.names
-        members = is_own and None not in map(router.directory.node_at, sites)
+        is_own = digest == router.plan_ids[0] and plan.names == router.cluster.geometry.names
+        members = is_own and None not in map(router.cluster.directory.node_at, sites)
         overlay = router.overlay.between(*sites) if members else EMPTY
         now = self._context.clock.now()
 
@@ -312,7 +317,7 @@ class PlanPredictions(Predictions):
             ]
         async with self.lock:  # The span is too long for one plan of all sites.
             source = await trio.to_thread.run_sync(source.over, *span)
-            revise = self._router.outages.applied_to
+            revise = self._cluster.outages.applied_to
             rows = await trio.to_thread.run_sync(
                 predict_links, source.sky, source.policy, site, span, _check_cancelled, revise
             )
@@ -321,14 +326,14 @@ class PlanPredictions(Predictions):
     async def geometry_at(self, at: Instant) -> Geometry:
         span = at, at + SECOND
         if self._context.plan_source is None or self._own_plan(span):
-            return self._router.geometry
+            return self._cluster.geometry
         return PlanGeometry(await self._plan(span))
 
     def _contact(
         self, plan: ContactPlan, site: int, contact: Contact, at: Instant, now: Instant
     ) -> PredictedContact:
         light = plan.light_time_ns(site, contact.peer, at)
-        node = self._router.directory.node_at(contact.peer) if plan is self._router.plan else None
+        node = self._cluster.directory.node_at(contact.peer) if plan is self._router.plan else None
         return PredictedContact(
             peer=plan.names[contact.peer],
             node=node,
@@ -391,7 +396,7 @@ class PlanPredictions(Predictions):
         async with self.lock:
             source = await self.source_over(loaded, span)
             plan = await trio.to_thread.run_sync(build_plan, source.sky, source.policy, *span)
-        return self._router.outages.applied_to(plan)
+        return self._cluster.outages.applied_to(plan)
 
     def _site_at(self, plan: ContactPlan, text: str) -> int:
         """Resolve a node name or site name to the index of a site in `plan`."""
@@ -412,12 +417,12 @@ class PlanPredictions(Predictions):
         raise InputError("no-site", message)
 
     def _valid_until(self, route: Prediction) -> Instant | None:
-        site = self._router.directory.site
+        site = self._cluster.directory.site
         ends = (
             contact.finish
             for node, leg in zip(route.path, route.hops, strict=False)
             if (start := site(node)) is not None
-            for contact in self._router.geometry.contacts_of(start, leg.depart, leg.depart + 1)
+            for contact in self._cluster.geometry.contacts_of(start, leg.depart, leg.depart + 1)
             if contact.peer == site(leg.node) and contact.begin <= leg.depart < contact.finish
         )
         return min(ends, default=None)
@@ -425,8 +430,8 @@ class PlanPredictions(Predictions):
     def _why_no_route(self, source: NodeId, target: NodeId, at: Instant) -> str:
         router = self._router
         name = self._names.name_of
-        a = router.directory.site(source)
-        b = router.directory.site(target)
+        a = router.cluster.directory.site(source)
+        b = router.cluster.directory.site(target)
         plan = self._own_plan((at, at + 1))
         if plan is None or a is None or b is None:
             return super()._why_no_route(source, target, at)
@@ -468,7 +473,7 @@ class LatticePredictions(Predictions):
 
     def _drained_relays(self, ends: Pair) -> list[int]:
         """Return the sites of the known drained nodes, except for the two ends of a route."""
-        sites = map(self._router.directory.site, self._router.drained)
+        sites = map(self._cluster.directory.site, self._router.drained)
         return sorted(site for site in sites if site is not None and site not in ends)
 
     def _nodes_with_known_path(self, ends: RouteEnds, at: Instant) -> tuple[NodeId, NodeId] | None:
@@ -507,7 +512,7 @@ class LatticePredictions(Predictions):
         async with self.lock:
             contacts = await trio.to_thread.run_sync(predict)
         for contact in contacts:
-            contact.node = self._router.directory.node_named(contact.peer)
+            contact.node = self._cluster.directory.node_named(contact.peer)
             contact.up = self._is_up(site, contact.node)
         return contacts
 
@@ -531,7 +536,7 @@ class LatticePredictions(Predictions):
         state.nodes = [node for node in state.nodes if node.state != "left"]
         keys = {node.key for node in state.nodes}
         state.links = [link for link in state.links if link.full_ms or {link.a, link.b} <= keys]
-        placed = ((self._router.directory.site(NodeId(node.id)), node) for node in state.nodes)
+        placed = ((self._cluster.directory.site(NodeId(node.id)), node) for node in state.nodes)
         nodes = {site: node for site, node in placed if site is not None}
         shown = [*self._known(), *self._outages()]
         return replace(
@@ -561,7 +566,7 @@ class LatticePredictions(Predictions):
 
     def _planned_links(self, route: Prediction) -> list[Pair]:
         """Return the hops of a route that are links of the lattice, as pairs of sites."""
-        sites = map(self._router.directory.site, route.path)
+        sites = map(self._cluster.directory.site, route.path)
         links = ((a, b) for a, b in pairwise(sites) if a is not None and b is not None)
         at = route.at
         return [link for link in links if self._lattice.path_until(link, at, at + 1) > at]
@@ -571,14 +576,14 @@ class LatticePredictions(Predictions):
 
     def _outages(self) -> tuple[Interruption, ...]:
         """Return the planned outages that gossip has brought to this node."""
-        return self._router.outages.all_interruptions(self._router.geometry.site_of)
+        return self._cluster.outages.all_interruptions(self._cluster.geometry.site_of)
 
     def _site_of(self, text: str) -> int:
         """Resolve the name of a site or of a known node to a site number."""
         try:
             return site_in(self._lattice.sky, text)
         except NotFound:
-            site = self._router.directory.site(self._names.find(text))
+            site = self._cluster.directory.site(self._names.find(text))
         if site is None:
             message = f"{text} has no orbit and no city: only its current route is known"
             raise InputError("no-site", f"{message}; omit the other options")
@@ -637,8 +642,8 @@ class LatticePredictions(Predictions):
         """Return the sites of the known nodes, except those that have left."""
         verdict = self._context.node.membership.verdict
         sites = (
-            self._router.directory.site(n)
-            for n in self._router.directory.members
+            self._cluster.directory.site(n)
+            for n in self._cluster.directory.members
             if verdict(n) != "left"
         )
         return sorted(site for site in sites if site is not None)
@@ -648,13 +653,13 @@ class LatticePredictions(Predictions):
         router = self._router
         verdict = self._context.node.membership.verdict
         sites = (
-            router.directory.site(node)
-            for node in router.directory.members
+            router.cluster.directory.site(node)
+            for node in router.cluster.directory.members
             if verdict(node) in ("suspect", "gone")
         )
         node_at = {vertex: node for node, vertex in router.node_index.vertex.items()}
         pairs = (
-            (router.directory.site(node_at[a]), router.directory.site(node_at[b]))
+            (router.cluster.directory.site(node_at[a]), router.cluster.directory.site(node_at[b]))
             for a, b in router.overlay.dead
         )
         return Avoid(

@@ -13,6 +13,7 @@ from itertools import islice
 
 import trio
 
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import ProblemsFound
 from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
@@ -28,7 +29,6 @@ from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
 from meshd.node.health.health import CLOCK_WRONG, EXPIRED
 from meshd.node.health.own_problems import clipped
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.errors import MeshError
 from protocols.link import Instance
 from protocols.types import MINUTE, SECOND, NodeId
@@ -174,7 +174,7 @@ def _present_problems(context: DaemonContext, events: EventLog) -> Iterator[Prob
     neighbours = context.node.neighbours
     name = context.names.name_of
     yield from clock_problems(context)
-    since = context.clock.now() - context.node.router.pace.stretch(2 * DUPLICATE_REPORT_NS)
+    since = context.clock.now() - context.node.cluster.pace.stretch(2 * DUPLICATE_REPORT_NS)
     copied = {node for node, at in events.duplicates.items() if at > since}
     if any(each.code == DUPLICATE and each.at > since for each in neighbours.refusals.view()):
         copied.add(context.me)

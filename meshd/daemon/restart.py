@@ -110,7 +110,7 @@ def _trust_warnings(context: DaemonContext, policy: TrustPolicy) -> list[str]:
         return [] if node.trust.policy.open else [message]
 
     def is_refused(member: NodeId) -> bool:
-        certificate = node.router.directory.members[member].presence.certificate
+        certificate = node.cluster.directory.members[member].presence.certificate
         try:
             verify_certificate(
                 policy.certificate_for(member, certificate), member, policy, context.verifier
@@ -119,7 +119,7 @@ def _trust_warnings(context: DaemonContext, policy: TrustPolicy) -> list[str]:
             return True
         return False
 
-    members = node.router.directory.members
+    members = node.cluster.directory.members
     others = (n for n in members if n != context.me and not node.membership.verdict(n))
     names = sorted(map(context.names.name_of, filter(is_refused, others)))
     if not names:

@@ -75,7 +75,7 @@ def shard_refusal(home: Path, sandbox: Sandbox, node: Node, run: str) -> str:
         return _not_the_owners(sandbox)
     origins = [held.scheduler, *held.offer.guardians[:1]]
     if parse_id(held.offer.job).kind is not IdKind.USER:  # It may be on behalf of any member.
-        origins += node.router.directory.members
+        origins += node.cluster.directory.members
     return origin_refusal(home, sandbox, origins)
 
 

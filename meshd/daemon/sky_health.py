@@ -69,7 +69,7 @@ def _late_nodes(context: DaemonContext, now: Instant) -> Iterator[Problem]:
 
     A node whose site the sky no longer has is left out, because no pass will bring it news.
     """
-    directory = context.node.router.directory
+    directory = context.node.cluster.directory
     late = {
         each.node: each.lacks[0].listed
         for each in context.node.sky.behind(now)

@@ -131,7 +131,7 @@ class SkyPublisher:
             with suppress(MeshError):  # a version can do what a single element set cannot
                 return await self._publish_singly(request, wanted, draft, at, None)
         held = source.updates.versions
-        earliest = self._context.node.router.steady.earliest(now)
+        earliest = self._context.node.cluster.steady.earliest(now)
         made = await trio.to_thread.run_sync(
             publish_version, author, listed, held, draft.changes, at, now, earliest
         )

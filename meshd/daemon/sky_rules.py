@@ -162,7 +162,7 @@ async def follow_sky_rules(context: DaemonContext) -> None:
         updates = source.updates
         others = [
             member.presence.features
-            for member in node.router.directory.members.values()
+            for member in node.cluster.directory.members.values()
             if member.node != context.me and node.membership.verdict(member.node) != "left"
         ]
         for version, own in source.switchovers.items():

@@ -27,7 +27,9 @@ NUMBERS = "biufc"
 
 def upset_strength(router: Router, site: str, clock: ClockPort) -> float:
     """Return the upset rate at a site's current position, relative to a quiet low Earth orbit."""
-    return upset_rate_factor(router.geometry, router.geometry.site_of(site), clock.now())
+    return upset_rate_factor(
+        router.cluster.geometry, router.cluster.geometry.site_of(site), clock.now()
+    )
 
 
 class UpsetInjector:

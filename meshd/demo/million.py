@@ -204,7 +204,7 @@ class PathFollower:
         }
         for a, b in sorted(pairs):
             for own, peer in permutations((daemons[a], daemons[b])):
-                if peer.identity.node_id not in own.node.router.directory.members:
+                if peer.identity.node_id not in own.node.cluster.directory.members:
                     own.driver.post(RecordsLoaded(peer.node.gossip.presence(peer.identity.node_id)))
 
     async def _start(self, site: int) -> None:

@@ -7,12 +7,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from meshd.cluster.node_sites import NODE_ID
 from meshd.core.rows import prefix_of
 from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE, open_for_reading
 from meshd.host.adapters.store import read_rows
 from meshd.network.forwarding.ended_links import REMOVED_ROW
 from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
-from meshd.routing.node_sites import NODE_ID
 from meshd.scheduler.jobs.ledger import LEDGER_ROW
 from protocols.errors import UNREADABLE, MeshError
 from protocols.record import Presence

@@ -5,18 +5,19 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from meshd.base.waits import Pace
+from meshd.cluster.blob_holders import BlobHolders
+from meshd.cluster.blob_traffic import BlobTraffic
+from meshd.cluster.clocks import ClockOffsets
+from meshd.cluster.cluster import Cluster
+from meshd.cluster.directory import Directory
+from meshd.cluster.local_health import LocalHealth
+from meshd.cluster.outages import Outages
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.network.blobs.holds import Holds
 from meshd.network.blobs.pins import PinSet
 from meshd.network.retries import RetryQueues
 from meshd.routing.availability import Absences
-from meshd.routing.blob_holders import BlobHolders
-from meshd.routing.blob_traffic import BlobTraffic
-from meshd.routing.clocks import ClockOffsets
-from meshd.routing.directory import Directory
-from meshd.routing.local_health import LocalHealth
-from meshd.routing.outages import Outages
 from meshd.routing.router import Router
-from meshd.routing.steady_clock import SteadyClock
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import NodeId
 
@@ -30,6 +31,7 @@ class NodeContext:
 
     me: NodeId
     router: Router
+    cluster: Cluster
     directory: Directory
     clocks: ClockOffsets
     steady: SteadyClock
@@ -47,22 +49,23 @@ class NodeContext:
 
 def new_context(router: Router, budget: TransferBudget = DEFAULT_BUDGET) -> NodeContext:
     """Return the context of a node that has this router and no blobs yet."""
-    router.directory.budgets[router.directory.me] = budget
-    pins = PinSet(router.steady)
+    router.cluster.directory.budgets[router.cluster.directory.me] = budget
+    pins = PinSet(router.cluster.steady)
     return NodeContext(
-        me=router.directory.me,
+        me=router.cluster.directory.me,
         router=router,
-        directory=router.directory,
-        clocks=router.clocks,
-        steady=router.steady,
-        pace=router.pace,
+        cluster=router.cluster,
+        directory=router.cluster.directory,
+        clocks=router.cluster.clocks,
+        steady=router.cluster.steady,
+        pace=router.cluster.pace,
         budget=budget,
-        outages=router.outages,
+        outages=router.cluster.outages,
         absences=Absences(router),
-        local_health=router.local_health,
+        local_health=router.cluster.local_health,
         pins=pins,
         holds=pins.holds,
         blob_holders=BlobHolders(),
-        blob_traffic=BlobTraffic(router.directory),
+        blob_traffic=BlobTraffic(router.cluster.directory),
         retry_queues=RetryQueues(),
     )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import PayloadOffered, ReadBlob
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.codecs import Codec
 from protocols.forward import PacketIds
 from protocols.packet_labels import PacketLabel
@@ -71,7 +71,7 @@ class Courier(Generic[Message]):
             path = self.router.predict(self._me, node, now)
             until = path.arrive if path else now
         payload = self._codec.encode(message)
-        margin_ns = self.router.pace.stretch(TRANSIT_NS) + LINGER_NS
+        margin_ns = self.router.cluster.pace.stretch(TRANSIT_NS) + LINGER_NS
         lifetime_ns = until - now + self.queueing_ns(node, len(payload), now) + margin_ns
         return PayloadOffered(
             self.ids.next(now), node, self._port, payload, lifetime_ns, priority=self._priority
@@ -79,5 +79,5 @@ class Courier(Generic[Message]):
 
     def push(self, node: NodeId, cid: Cid, bytes_max: int, now: Instant) -> ReadBlob:
         """Return the effect that sends a stored blob unrequested, unless it is too large."""
-        lifetime_ns = self.router.pace.stretch(LINGER_NS)
+        lifetime_ns = self.router.cluster.pace.stretch(LINGER_NS)
         return ReadBlob(self.ids.next(now), cid, 0, bytes_max, node, lifetime_ns, whole=True)

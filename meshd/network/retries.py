@@ -17,9 +17,9 @@ from typing import Any, Generic, TypeVar
 
 from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
+from meshd.cluster.tolerances import PROMPT, TRANSFER
 from meshd.core import Effect, Event, LinkReady, RoutesChanged, StatementAccepted
 from meshd.network.courier import Courier, Message
-from meshd.routing.tolerances import PROMPT, TRANSFER
 from protocols.record import Presence
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
@@ -62,6 +62,7 @@ class RetryQueue(Generic[Key, Message]):
     def __init__(self, courier: Courier[Message], backoff: Backoff) -> None:
         self._courier = courier
         self._router = courier.router
+        self._cluster = courier.router.cluster
         self._backoff = backoff
         self._requests: dict[Key, _Request] = {}
         self._timers = Timers[Key]()
@@ -158,7 +159,7 @@ class RetryQueue(Generic[Key, Message]):
         request.is_early = False
         # A message that is not due may take the place of an early retry, so it does not back off.
         doublings = 0 if key in self._timers else request.doublings
-        delay_ns = self._router.pace.stretch(self._backoff.delay_ns(doublings))
+        delay_ns = self._cluster.pace.stretch(self._backoff.delay_ns(doublings))
         answers = {node: self._answer_at(node, now) for node in nodes}
         self._await(key, {node: None not in (at, message) for node, at in answers.items()})
         effects: list[Effect] = []
@@ -215,7 +216,7 @@ class RetryQueue(Generic[Key, Message]):
         self._watch_route(node, answer_at, now)
         if answer_at is None:
             return
-        stretch = self._router.pace.stretch
+        stretch = self._cluster.pace.stretch
         answer_at += stretch(self._backoff.first_ns) + self._courier.queueing_ns(node, 0, now)
         for key, is_on_its_way in self.awaited[node].items():
             request = self._requests[key]

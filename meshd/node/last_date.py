@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from meshd.cluster.clocks import CORRECTION_MAX_NS
+from meshd.cluster.steady_clock import CLOCK_ROW, DOWNTIME_MAX_NS
 from meshd.network.files.published import FILE_ROW
 from meshd.network.gossip.saved_statements import SAVED_ROW
 from meshd.network.letters.mailbox import EARLY_ROW, LIFETIME_MAX_NS, MAIL_ROW
 from meshd.network.letters.outbox import LETTER_ROW
 from meshd.node.row_checks import Rows
-from meshd.routing.clocks import CORRECTION_MAX_NS
-from meshd.routing.steady_clock import CLOCK_ROW, DOWNTIME_MAX_NS
 from meshd.scheduler.jobs.states import JOB_ROW
 from meshd.scheduler.standing.origin_rows import COLLECTED_ROW
 from protocols.record import LinkState, Presence

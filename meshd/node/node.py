@@ -16,6 +16,7 @@ from typing import Any, TypeAlias, cast, get_args
 
 from meshd.base.intake.functions import UserFunction
 from meshd.base.waits import Pace
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import (
     AddressesChanged,
     BlobFailed,
@@ -84,7 +85,6 @@ from meshd.routing.lattice_router import LatticeRouter, SourceKeys
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.outputs.predecessors import Predecessors
@@ -311,8 +311,9 @@ class Node:
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
         self.router, self.roll_calls = self._new_router(keys, rng)
+        self.cluster = self.router.cluster
         self.context = context = new_context(self.router, config.budget)
-        self.trust = Trust(me, config.trust, verifier, self.router.steady)
+        self.trust = Trust(me, config.trust, verifier, self.cluster.steady)
         self.renewals = CertificateRenewals(context, self.trust)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
@@ -329,7 +330,7 @@ class Node:
         context.absences.is_revoked = self.trust.is_revoked
         context.absences.is_excluded = self._is_excluded
         self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
-        self.membership = Membership(me, self.router, SkySwitch(self.sky, self.router.pace))
+        self.membership = Membership(me, self.router, SkySwitch(self.sky, self.cluster.pace))
         self.letters = Letters(me, self.router, _peek_seed(rng))
         self._recovery_state = RecoveryState()
         self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
@@ -423,7 +424,7 @@ class Node:
         """Return the machines in the order of `Part`."""
         return (
             self.trust,
-            self.router.outages,
+            self.cluster.outages,
             self.router,
             self.membership,
             self.neighbours,
@@ -497,7 +498,7 @@ class Node:
         """Process one event at mission time `now`, and return the effects to perform, in order."""
         self._commits = False
         self.requests.performed = ()
-        steady = self.router.steady
+        steady = self.cluster.steady
         if type(event) in _CONCERN_TIMING:
             self._on_timing(event, now)
         if now >= self._day_ends_at:
@@ -535,10 +536,10 @@ class Node:
     def _on_timing(self, event: Event, now: Instant) -> None:
         """Note a step of the clock, or the end of a payload's wait, before any machine runs."""
         if isinstance(event, ClockStepped):
-            self.router.steady.on_step(event.by_ns, now)
+            self.cluster.steady.on_step(event.by_ns, now)
             self._reread_deadlines(self._in_use)
         elif isinstance(event, PayloadOffered):
-            self.router.local_health.on_payload_released(event.packet, now)
+            self.cluster.local_health.on_payload_released(event.packet, now)
 
     def _perform(self, event: Event, now: Instant) -> list[Effect]:
         """Handle an event that a request has yielded, as a part of the present one."""
@@ -549,7 +550,7 @@ class Node:
 
     def _save_clock(self, now: Instant) -> Persist:
         """Return the write of the steady clock, and reread all deadlines if its probation ends."""
-        steady = self.router.steady
+        steady = self.cluster.steady
         earliest = steady.earliest(now)
         row = steady.save(now)
         if steady.earliest(now) != earliest:
@@ -559,7 +560,7 @@ class Node:
     def _end_day(self, now: Instant) -> None:
         """Evict the old entries of caches, which would grow for years. This needs no timer."""
         self._day_ends_at = now + DAY
-        self.forwarder.forget_expired(self.router.steady.earliest(now) - DAY)
+        self.forwarder.forget_expired(self.cluster.steady.earliest(now) - DAY)
         self.context.blob_holders.end_day()
         self.context.blob_traffic.end_day(self.blobs.pins)
         self.scheduler.broker.transfer_costs.end_day(self.blobs.pins)
@@ -639,7 +640,7 @@ class Node:
     def _wake(self, timer: TimerFired, now: Instant) -> list[Effect]:
         """Deliver a timer event to each machine whose deadline has passed; return the effects."""
         effects: list[Effect] = []
-        self.router.local_health.on_timer(self.next_deadline() or now, now)
+        self.cluster.local_health.on_timer(self.next_deadline() or now, now)
         for part, cached in enumerate(self._deadlines):
             at = self._machines[part].next_deadline() if self._touched >> part & 1 else cached
             if at is not None and at <= now:
@@ -729,7 +730,7 @@ class Node:
             elif kind is PayloadOffered and (self._commits or self._overtakes_write(step, stack)):
                 # Once the forwarder has a packet, any later event may send it. A payload that
                 # follows a write therefore goes to the driver, which posts it after the commit.
-                self.router.local_health.held_payloads[step.packet] = now
+                self.cluster.local_health.held_payloads[step.packet] = now
                 effects.append(step)
             elif kind is PayloadArrived and step.port not in RESERVED_PORTS:
                 effects.append(step)

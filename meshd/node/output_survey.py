@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from typing import NamedTuple, TypeAlias
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core.files import listing_of, parse_listing
 from meshd.network.files.outputs import OutputSet, OutputState, PublishedOutput, parse_output_name
 from meshd.node.node import Node
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.jobs.source_names import output_source_name, source_name
 from meshd.scheduler.jobs.states import JobView, Phase, ResultRow
 from protocols.cid import cid_of
@@ -65,12 +65,12 @@ class _Lineage(NamedTuple):
 
 def known_files(node: Node, me: NodeId, now: Instant) -> dict[NodeId, NodeFiles]:
     """Return a snapshot of a node's own files, and of its lists of other nodes' files."""
-    router = node.router
+    cluster = node.cluster
     return {me: NodeFiles(node.files.view(), now, False)} | {
         other: NodeFiles(
             _outside(node.scheduler.removals.removed_folders(other), each.table.files),
-            each.as_of and router.steady.mission_time(each.as_of),
-            each.is_excluded or router.directory.is_gone(other),
+            each.as_of and cluster.steady.mission_time(each.as_of),
+            each.is_excluded or cluster.directory.is_gone(other),
         )
         for other, each in node.listings.view().items()
     }
@@ -105,7 +105,7 @@ def job_evidence(
             return "unknown"
         delivered_by = view.row.ended_at if view else 0
         if result is not None and result.stored_at is not None:
-            delivered_by = node.router.steady.mission_time(result.stored_at)
+            delivered_by = node.cluster.steady.mission_time(result.stored_at)
         if 0 < delivered_by <= known[maker].as_of:
             return "removed"
         return "lost" if known[maker].is_gone else "unknown"
@@ -120,10 +120,10 @@ def job_evidence(
 
 def _without_list(node: Node, other: NodeId, now: Instant) -> NodeFiles:
     """Describe a node of which no list is kept. If it is in contact, that means it has no files."""
-    is_gone = node.router.directory.is_gone(other)
+    is_gone = node.cluster.directory.is_gone(other)
     is_empty = not is_gone and node.router.is_reachable(other, now, PLACEMENT)
     as_of = node.listings.empty_as_of.get(other, 0)
-    last_seen_empty = as_of and node.router.steady.mission_time(as_of)
+    last_seen_empty = as_of and node.cluster.steady.mission_time(as_of)
     return NodeFiles((), now if is_empty else last_seen_empty, is_gone)
 
 

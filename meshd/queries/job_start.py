@@ -136,7 +136,7 @@ def prepare_forecast(
         if site is not None and offers_kind(beacon, work.kind, is_own=node == context.me):
             speed = max(beacon.speed, (loads.idle_beacon(node) or beacon).speed)
             run_ns = round(work.estimate_s * shard.weight / speed * SECOND)
-            blocked = context.node.router.outages.blocked_starts(node, run_ns)
+            blocked = context.node.cluster.outages.blocked_starts(node, run_ns)
             needs[site] = Need(run_ns, blocked=blocked)
     phrases = [_phrase(region.area.name if region.area else "the region") for region in regions]
     run_s = min((need.run_ns for need in needs.values()), default=0) / SECOND
@@ -151,11 +151,11 @@ def prepare_forecast(
 
 def site_in_sky(router: Router, sky: Sky, node: NodeId) -> int | None:
     """Return a node's site in a sky, which may be a version ahead of the router's plan."""
-    site = router.directory.site(node)
+    site = router.cluster.directory.site(node)
     if site is None or sky.digest == router.plan_ids[0]:
         return site
     with suppress(NotFound):
-        return sky.index_of(router.geometry.names[site])
+        return sky.index_of(router.cluster.geometry.names[site])
     return None
 
 

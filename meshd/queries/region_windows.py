@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 import numpy as np
 
+from meshd.cluster.outages import first_unblocked
 from meshd.orbits.contacts.coverage import CoverageInterval, intervals_above_zero, region_margin
 from meshd.orbits.contacts.trajectory import STEP_NS, make_trajectory, trajectory_of
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.timescale import FloatArray, IntArray
-from meshd.routing.outages import first_unblocked
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, MINUTE, Duration, Instant
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import Effect, Event, NodeForgotten, TrustRevoked, VerdictChanged
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
 from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
 
 

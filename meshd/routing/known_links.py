@@ -14,9 +14,9 @@ from itertools import chain, islice
 
 import numpy as np
 
+from meshd.cluster.directory import Occupants
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
-from meshd.routing.directory import Occupants
 from protocols.types import Duration, Instant, NodeId
 
 PLANNED_INSTANTS_MAX = 24

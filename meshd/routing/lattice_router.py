@@ -19,6 +19,8 @@ from typing import NamedTuple
 import msgspec
 
 from meshd.base.waits import REAL_TIME, Pace
+from meshd.cluster.directory import LatticeDirectory
+from meshd.cluster.tolerances import Tolerance
 from meshd.core import (
     Effect,
     Event,
@@ -38,7 +40,6 @@ from meshd.orbits.contacts.plan import Contact
 from meshd.orbits.geometry import LatticeGeometry
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
-from meshd.routing.directory import LatticeDirectory
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.known_links import KnownLinks
 from meshd.routing.neighbourhood import (
@@ -61,7 +62,6 @@ from meshd.routing.router import (
     Router,
     Routing,
 )
-from meshd.routing.tolerances import Tolerance
 from protocols.bounds import ROUTED_HOP_LIMIT_MAX
 from protocols.errors import InputError, ProtocolError
 from protocols.features import OLDEST_PEER
@@ -132,9 +132,8 @@ class LatticeRouter(Router):
     def __init__(
         self, me: NodeId, site: str, lattice: Lattice, keys: SourceKeys, pace: Pace = REAL_TIME
     ) -> None:
-        super().__init__(me, pace)
+        super().__init__(me, pace, LatticeDirectory(me, site, LatticeGeometry(lattice)))
         self.lattice = lattice
-        self.directory = LatticeDirectory(me, site, LatticeGeometry(lattice))
         self.plan_ids = _plan_ids(lattice)
         self._keys = keys
         self._site = self.directory.site(me)

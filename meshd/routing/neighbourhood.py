@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from meshd.cluster.node_index import NodeIndex
 from meshd.orbits.contacts.trajectory import IntArray
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.known_links import KnownLinks
-from meshd.routing.node_index import NodeIndex
 from meshd.routing.route_cache import Delays
 from protocols.types import Duration, Instant, NodeId
 

@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
+from meshd.cluster.clocks import CORRECTION_MAX_NS
+from meshd.cluster.directory import Directory
 from meshd.orbits.contacts.plan import WHOLE, ContactPlan, plan_with_rows
-from meshd.routing.clocks import CORRECTION_MAX_NS
-from meshd.routing.directory import Directory
 from protocols.record import PassDeviation, PassReport
 from protocols.types import Instant, NodeId
 

@@ -12,10 +12,10 @@ from typing import Any, TypeAlias, TypeVar
 
 import numpy as np
 
+from meshd.cluster.node_index import NodeIndex
 from meshd.orbits.contacts.trajectory import IntArray
 from meshd.orbits.kernels.graph import FAR
 from meshd.routing.earliest_arrival import ArrivalHop, ArrivalTree
-from meshd.routing.node_index import NodeIndex
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 TREE_TICK_NS = SECOND

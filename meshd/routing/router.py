@@ -18,6 +18,12 @@ from typing import ClassVar, NamedTuple, TypeAlias
 import msgspec
 
 from meshd.base.waits import REAL_TIME, Pace
+from meshd.cluster.cluster import Cluster
+from meshd.cluster.directory import Directory
+from meshd.cluster.drained_nodes import drained_among, drained_in
+from meshd.cluster.node_index import NodeIndex, index_roster, pairs_of
+from meshd.cluster.retirements import departures_of
+from meshd.cluster.tolerances import Tolerance
 from meshd.core import (
     Effect,
     Event,
@@ -45,23 +51,14 @@ from meshd.core.rows import RowKind, RowPolicy
 from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.plan import Contact, ContactPlan
 from meshd.orbits.geometry import Geometry, PlanGeometry
-from meshd.routing.clocks import ClockOffsets
-from meshd.routing.directory import Directory
-from meshd.routing.drained_nodes import drained_among, drained_in
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.link_states import LinkStates
-from meshd.routing.local_health import LocalHealth
-from meshd.routing.node_index import NodeIndex, index_roster, pairs_of
-from meshd.routing.outages import Outages
 from meshd.routing.overlay import Overlay
 from meshd.routing.pass_reports import Correction, PassReports, corrected
 from meshd.routing.prediction import PredictedHop as PredictedHop
 from meshd.routing.prediction import Prediction as Prediction
-from meshd.routing.retirements import departures_of
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
-from meshd.routing.steady_clock import SteadyClock
 from meshd.routing.table import TableRequest
-from meshd.routing.tolerances import Tolerance
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, PassReport, Presence, StandingLink
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -143,7 +140,10 @@ class Router(ABC):
     gossip_hops: ClassVar[int | None] = None
     """Number of hops within which the router needs to know other nodes, or None for all nodes."""
 
-    def __init__(self, me: NodeId, pace: Pace = REAL_TIME) -> None:
+    def __init__(
+        self, me: NodeId, pace: Pace = REAL_TIME, directory: Directory | None = None
+    ) -> None:
+        self.cluster = Cluster(directory or Directory(me, PlanGeometry()), pace)
         self._me = me
         self.pace = pace
         """Stretches this node's waits for software."""
@@ -152,12 +152,12 @@ class Router(ABC):
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
         self._loaded_plan: ContactPlan | None = None
-        self.clocks = ClockOffsets()
-        self.steady = SteadyClock()
-        self.outages = Outages(me, pace, self.clocks)
+        self.clocks = self.cluster.clocks
+        self.steady = self.cluster.steady
+        self.outages = self.cluster.outages
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
-        self.directory = Directory(me, PlanGeometry())
+        self.directory = self.cluster.directory
         self.drained: frozenset[NodeId] = frozenset()
         """The members that have announced a drain. A route may begin or end there, but not pass."""
         self._link_states = LinkStates(me, self.contact_end)
@@ -177,7 +177,7 @@ class Router(ABC):
 
         A daemon empties the set, and extends the plan if that may help.
         """
-        self.local_health = LocalHealth(pace)
+        self.local_health = self.cluster.local_health
         self.liveness: bytes | None = None
         """The bitmap of living satellites from the latest `LivenessHinted`, if there was one."""
 

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 import protocols
 from meshd.base.intake.functions import UserFunction
 from meshd.base.waits import REAL_TIME
+from meshd.cluster.outages import Outages
 from meshd.core import PayloadOffered
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.network.context import new_context
-from meshd.routing.outages import Outages
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.holder.admission import ShardAdmission
 from meshd.scheduler.jobs.holder.bidder import Bidder

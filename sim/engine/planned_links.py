@@ -13,6 +13,7 @@ from itertools import pairwise
 import numpy as np
 
 import protocols
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import LinkDown, LinkUp
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, light_allowance_ns
 from meshd.network.membership.membership import REVIEW_NS
@@ -22,7 +23,6 @@ from meshd.routing.earliest_arrival import earliest_arrival_at
 from meshd.routing.overlay import Overlay
 from meshd.routing.route_cache import TREE_TICK_NS
 from meshd.routing.router import NextHop
-from meshd.routing.tolerances import PROMPT
 from protocols.forward import Packet
 from protocols.link import FEATURES, VERSION, Hello
 from protocols.types import MILLISECOND, Duration, Instant, LinkId

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from meshd.cluster.retirements import retirements_in
 from meshd.core import HeldVersion, PlanLoaded, RetiredSite, RetirementsChanged, SkyVersionsHeld
 from meshd.core.health import ProblemsFound
 from meshd.network.sky.authority import usable_version
@@ -18,7 +19,6 @@ from meshd.orbits.sky import Sky
 from meshd.orbits.sky.timescale import DAY
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
 from meshd.routing.own_rule import check_rule
-from meshd.routing.retirements import retirements_in
 from protocols.types import HOUR, Instant
 from sim.engine.host import Host
 from sim.engine.medium import Medium

@@ -7,12 +7,12 @@ from typing import Any
 
 import protocols
 from meshd.base.units import parse_offset
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import SendFrame
 from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.node.merged_revocations import merge_revocations
 from meshd.node.restore import declare_restored
 from meshd.orbits.sky import parse_duration
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.link import Heartbeat
 from protocols.types import SECOND, Cid, Instant
 from sim.engine.host import EventBacklog, Host, SkewedClock

@@ -6,7 +6,7 @@ from collections import Counter
 from random import Random
 from typing import Any
 
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS
 from protocols.types import SECOND
 from sim.faults.registry import format_seconds
 from sim.scenario.schema import Truth

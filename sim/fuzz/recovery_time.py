@@ -22,8 +22,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.base.units import parse_duration
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.routing.availability import PATIENCE, AwaitedRole
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.removals import LATE_NS
 from meshd.scheduler.placement.reputation import PENALTY_BACKOFF, WRONG_MAX
 from protocols.types import SECOND

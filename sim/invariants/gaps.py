@@ -9,6 +9,7 @@ scenario of up to 32 nodes that has a `liveness` table and a gap of ten minutes.
 
 from __future__ import annotations
 
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import (
     CloseLink,
     Effect,
@@ -25,7 +26,6 @@ from meshd.core import (
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.link_contacts import EDGE_NS
 from meshd.node.node import Node
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.messenger import JOB_PORT

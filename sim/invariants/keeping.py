@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass, field
 
+from meshd.cluster.clocks import CORRECTION_MAX_NS
+from meshd.cluster.steady_clock import DOWNTIME_MAX_NS, PROBATION_NS, SAVE_NS
 from meshd.core import (
     Event,
     FileRemoved,
@@ -29,8 +31,6 @@ from meshd.network.files.names import matches
 from meshd.network.files.published import FILE_ROW, PUBLISHED_MAX
 from meshd.network.letters.mailbox import MAIL_ROW
 from meshd.network.letters.outbox import LETTER_ROW
-from meshd.routing.clocks import CORRECTION_MAX_NS
-from meshd.routing.steady_clock import DOWNTIME_MAX_NS, PROBATION_NS, SAVE_NS
 from meshd.scheduler.jobs.states import RESULT_ROW
 from meshd.scheduler.standing.duty import ORDER_ROW
 from meshd.scheduler.standing.origin_rows import (

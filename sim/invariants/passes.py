@@ -19,10 +19,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import Event, PlanLoaded, TimerFired
 from meshd.network.forwarding.passes import EVIDENCE_NS
 from meshd.orbits.contacts.plan import ContactPlan
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.forward import Packet
 from protocols.types import SECOND, Duration, Instant, NodeId
 from sim.engine.host import Host

@@ -8,10 +8,10 @@ from typing import TypeVar
 
 import numpy as np
 
+from meshd.cluster.directory import Directory
 from meshd.core.roster import Roster
 from meshd.node.node import Node
 from meshd.orbits.contacts import ContactPlan
-from meshd.routing.directory import Directory
 from meshd.scheduler.power.solar_supply import SolarSupply
 from protocols.types import Instant, NodeId
 from sim.engine.host import Host

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from meshd.base.units import parse_duration
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.config import Config, load_config
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.errors import InputError
 
 

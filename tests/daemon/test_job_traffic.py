@@ -12,13 +12,13 @@ import msgspec
 import pytest
 
 from meshd.cli.job_words import describe_traffic
+from meshd.cluster import blob_traffic
 from meshd.daemon.api.schema.jobs import JobTraffic
 from meshd.daemon.handlers.job_placement import JobPlanner
 from meshd.daemon.handlers.job_traffic import measured_traffic
 from meshd.orbits.contacts import ContactPlan, build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
-from meshd.routing import blob_traffic
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.job import Traffic

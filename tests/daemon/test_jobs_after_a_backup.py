@@ -8,12 +8,12 @@ import pytest
 from trio.to_thread import run_sync
 
 from meshd.client.connection import Client
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.daemon.api.schema.jobs import SubmitJobRequest
 from meshd.daemon.daemon import Daemon
 from meshd.host.backup.restore import restore_home
 from meshd.host.backup.snapshot import back_up
 from meshd.host.config import Config
-from meshd.routing.tolerances import PLACEMENT
 from protocols.errors import MeshError
 from protocols.job import ShardsKept
 from tests.daemon.conftest import DaemonGroup, until

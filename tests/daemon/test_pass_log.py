@@ -7,10 +7,10 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.daemon.api.schema.passes import PassRow
 from meshd.daemon.handlers.passes import pass_row, summarize
 from meshd.daemon.pass_log import PASSES_MAX, Excuse, PassLog, RecordedPass, SavedPasses
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.types import SECOND
 
 Spans = Sequence[tuple[int, int]]

@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 import trio
 
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import PlanLoaded
 from meshd.daemon import planner
 from meshd.daemon.planner import ContactPlanner, plan_source_of
 from meshd.host.config import Config
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.routing.tolerances import PROMPT
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.drivers.clocks import SimClock, SimMissionClock
 from tests.network.forwarding.spoiled_passes import is_linked, world_with

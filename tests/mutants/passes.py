@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from meshd.cluster.tolerances import Tolerance
 from meshd.network.forwarding.link_contacts import LinkContacts
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.passes import Passes
 from meshd.network.membership import membership
-from meshd.routing.tolerances import Tolerance
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.lease_deadline import LeaseDeadlines
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants

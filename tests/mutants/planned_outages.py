@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.routing.outages import Outages
+from meshd.cluster.outages import Outages
 from tests.mutants.registry import mutant
 
 

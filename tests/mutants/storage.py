@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core.blob_ledger import BlobEntry, BlobLedger
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.pins import PinSet
-from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.coordinator import setbacks
 from meshd.scheduler.standing import tasks
 from meshd.scheduler.standing.member import StandingMember

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.cluster.steady_clock import CLOCK_ROW
 from meshd.core import FileRemoved, PlanLoaded
 from meshd.core.storage import Retention
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky import WALKER_EPOCH
-from meshd.routing.steady_clock import CLOCK_ROW
 from protocols.types import HOUR, MINUTE, SECOND, Duration, PacketId
 from sim.world import World, WorldOptions, post_letter
 from tests.scheduler.standing import standing_worlds

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.routing.local_health import LATE_STEP_NS, LATE_TIMERS, LocalHealth
+from meshd.cluster.local_health import LATE_STEP_NS, LATE_TIMERS, LocalHealth
 from protocols.types import Instant
 
 

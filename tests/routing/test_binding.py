@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshd.cluster.node_index import NodeIndex, index_nodes, index_roster
 from meshd.core import (
     LinkLost,
     LinkReady,
@@ -16,7 +17,6 @@ from meshd.core import (
 )
 from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.routing.node_index import NodeIndex, index_nodes, index_roster
 from meshd.routing.plan_router import PlanRouter
 from protocols.record import LinkState, Presence, StandingLink
 from protocols.tag import tag_of

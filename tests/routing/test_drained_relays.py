@@ -10,6 +10,7 @@ import msgspec
 import networkx as nx
 import pytest
 
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import DrainChanged, NodeForgotten, StatementAccepted
 from meshd.host.adapters.user_files import read_user_function
 from meshd.orbits.contacts import plan_from_contacts
@@ -17,7 +18,6 @@ from meshd.routing.earliest_arrival import earliest_arrival, earliest_arrival_at
 from meshd.routing.overlay import EMPTY, Overlay
 from meshd.routing.own_rule import ruled_path
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PROMPT
 from protocols.features import DRAINED
 from protocols.types import MILLISECOND, MINUTE, SECOND, NodeId
 from sim import Simulation

@@ -6,10 +6,10 @@ from random import Random
 import networkx as nx
 import pytest
 
+from meshd.cluster.directory import Occupants
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing import known_links
-from meshd.routing.directory import Occupants
 from meshd.routing.known_links import KnownLinks
 from meshd.routing.neighbourhood import LazyTree
 from protocols.forward import site_address

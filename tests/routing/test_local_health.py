@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from meshd.base.waits import Pace
+from meshd.cluster.local_health import HOPS, MULTIPLIER_MAX, PROMPT_NS, TURNS, WAKES, LocalHealth
 from meshd.core import PayloadOffered, TimerFired
-from meshd.routing.local_health import HOPS, MULTIPLIER_MAX, PROMPT_NS, TURNS, WAKES, LocalHealth
 from protocols.types import HOUR, MILLISECOND, SECOND
 from tests.routing.late_timers import overload
 from tests.scheduler.jobs.coordinator_harness import T0, CoordinatorHarness

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshd.base.waits import REAL_TIME
+from meshd.cluster import node_sites
+from meshd.cluster.node_sites import NodeSites
 from meshd.core import PathFound, Persist
-from meshd.routing import node_sites
-from meshd.routing.node_sites import NodeSites
 from meshd.routing.path_cache import SEARCHES_MAX, PathCache, without_loops
 from protocols import LINK
 from protocols.bounds import ROUTED_HOP_LIMIT_MAX

@@ -7,6 +7,7 @@ from random import Random
 import msgspec
 import pytest
 
+from meshd.cluster.outages import Outages
 from meshd.core import ClockMeasured, OutagesChanged, StatementAccepted
 from meshd.core.roster import Member
 from meshd.core.trust.certificates import seal
@@ -17,7 +18,6 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.contacts.interruptions import Interruption, interrupted
 from meshd.queries.plan_predictor import PlanPredictor
 from meshd.queries.query import RouteQuery
-from meshd.routing.outages import Outages
 from protocols.certificate import Certificate
 from protocols.errors import InputError, ProtocolError
 from protocols.outage import OUTAGES_MAX, REASON_BYTES_MAX, OutageSchedule, PlannedOutage

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from meshd.cluster.retirements import retirements_in
 from meshd.core import RetiredSite
 from meshd.orbits.sky.changes import MergedChange, NewStation, Retirement
 from meshd.orbits.sky.sources import sky_from_constellation
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.versions import SkyVersion
-from meshd.routing.retirements import retirements_in
 
 SKY = sky_from_constellation("D:900:60:6/2/1", ()).sky
 """A Walker shell, whose satellites no version can retire."""

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshd.routing import clocks
-from meshd.routing.steady_clock import (
+from meshd.cluster import clocks
+from meshd.cluster.steady_clock import (
     DOWNTIME_MAX_NS,
     PROBATION_NS,
     SAVE_NS,

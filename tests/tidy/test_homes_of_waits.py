@@ -29,10 +29,10 @@ COPIES = {
 """For each rule, the forms in which code restates it, as regular expressions."""
 
 EXCEPTIONS = {
-    ("gap", "meshd/routing/tolerances.py"),
+    ("gap", "meshd/cluster/tolerances.py"),
     ("gap", "meshd/network/blobs/requests.py"),  # It asks whether a request lives long enough.
     ("backoff", "meshd/scheduler/power/forecast.py"),  # It doubles a search's stride, not a wait.
-    ("pace", "meshd/routing/outages.py"),  # It derives a slower `Pace` for its lead times.
+    ("pace", "meshd/cluster/outages.py"),  # It derives a slower `Pace` for its lead times.
 }
 """The only files in which such a form may appear. `meshd/base/waits.py` needs none of them."""
 

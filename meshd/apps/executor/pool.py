@@ -362,7 +362,7 @@ class ExecutorPool:
     def _position_fault(self, worker: PlacedWorker, ahead_ns: Duration, now: PoolTime) -> str:
         """Return why a worker's node leaves its region, sunlight or service in this time, or ""."""
         placement = self._spec.placement
-        has_outages = self._node.router.outages.may_stop(worker.node)
+        has_outages = self._node.cluster.outages.may_stop(worker.node)
         if worker.node is None or not (placement.region or placement.sunlit or has_outages):
             return ""
         request = self._request(replace(self._spec, estimate_s=ahead_ns / SECOND, limits=Limits()))

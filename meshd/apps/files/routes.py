@@ -66,10 +66,10 @@ class FilesApi(Application):
         A satellite spends its uplink on them only at its start and when a user asks for them.
         """
         context = self._context
-        router = context.node.router
+        cluster = context.node.cluster
         with suppress(MeshError):  # The node handles its first contact plan before this event.
             await context.driver.submit(FilesWanted(follow=False))
-        if not router.geometry.is_satellite(router.geometry.site_of(context.site)):
+        if not cluster.geometry.is_satellite(cluster.geometry.site_of(context.site)):
             context.driver.post(FilesWanted())
 
     @cached_property
@@ -133,7 +133,7 @@ class FilesApi(Application):
         nodes = [node for node in named or sorted(known) if node in known]
         holders = [self._holder(node, known[node], now) for node in nodes]
         lists = [(holder, known[node].files) for holder, node in zip(holders, nodes, strict=True)]
-        fresh_ns = context.node.router.pace.stretch(round((REFRESH_S + 1) * SECOND))
+        fresh_ns = context.node.cluster.pace.stretch(round((REFRESH_S + 1) * SECOND))
         found = FileList(
             # A million files take seconds, in which the node must go on answering its neighbours.
             files=await trio.to_thread.run_sync(_matching, pattern, lists),
@@ -171,7 +171,7 @@ class FilesApi(Application):
             as_of=format_time(as_of) if as_of else None,
             age_s=round(max(0, now - as_of) / SECOND, 1) if as_of else None,
             gone=known.is_gone,
-            left=known.is_gone and node in self._context.node.router.directory.left,
+            left=known.is_gone and node in self._context.node.cluster.directory.left,
         )
 
     def watched(self) -> list[WatchedFolder]:

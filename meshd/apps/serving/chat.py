@@ -527,7 +527,7 @@ class _Answer:
     def _unknown_nodes(self) -> set[NodeId]:
         """Return the nodes of the model's replicas that are unknown or too old."""
         assert self._client.directory is not None
-        knows = self._client.context.node.router.directory.knows
+        knows = self._client.context.node.cluster.directory.knows
         nodes = set[NodeId]().union(*replica_nodes(self._client.directory))
         return {node for node in nodes if not knows(node)}
 
@@ -544,7 +544,7 @@ class _Answer:
         needs += ["tools"] * bool(rules.tools) + ["response_format"] * (rules.schema is not None)
         if not needs:
             return set()
-        directory = client.context.node.router.directory
+        directory = client.context.node.cluster.directory
         for nodes in replica_nodes(client.directory):
             if nodes and all(map(directory.is_too_old, nodes)):
                 names = ", ".join(sorted(map(directory.name_of, nodes)))

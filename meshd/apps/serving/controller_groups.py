@@ -26,12 +26,12 @@ from meshd.apps.serving.logic.tombstones import (
 from meshd.apps.serving.model_names import MODELS_MAX, TERMS_FILE, TOMBSTONES_FILE
 from meshd.apps.serving.model_workers import PATIENCE_NS
 from meshd.apps.serving.schema import PLACES_MAX, REPLICAS_MAX
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import BlobsHeld, BlobWanted, Note, OwnerKind
 from meshd.core.trust.revoked_certificates import is_covered
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
 from meshd.host.adapters.timeouts import real_now
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
@@ -185,7 +185,7 @@ class ControllerGroups:
 
     def can_take_tombstones(self, node: NodeId) -> bool:
         """Return whether a node is known, and so is sent a `ControlState`."""
-        return self._context.node.router.directory.knows(node)
+        return self._context.node.cluster.directory.knows(node)
 
     def _is_origin_revoked(self, group: ControllerGroup) -> bool:
         """Return whether a model's origin is revoked, and keep track of its certificate.
@@ -196,7 +196,7 @@ class ControllerGroups:
         """
         node = self._context.node
         origin = group.term.origin
-        member = node.router.directory.members.get(origin)
+        member = node.cluster.directory.members.get(origin)
         if member is not None and member.presence.certificate is not None:
             shown = decode_certificate(member.presence.certificate)
             latest = NodeId(shown.operator), shown.serial
@@ -269,7 +269,7 @@ class ControllerGroups:
         source = sources[held.requests % len(sources)]
         held.requests += 1
         held.retry_at = real_now() + REFETCH_NS
-        patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
+        patience_ns = context.node.cluster.pace.stretch(PATIENCE_NS)
         for cid in missing:
             context.driver.post(BlobWanted(cid, source, patience_ns, fallbacks=sources, owner=kind))
 

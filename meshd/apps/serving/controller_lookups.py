@@ -46,9 +46,11 @@ class ControllerLookups:
         self._announce_at = {each: at for each, at in self._announce_at.items() if at > now}
         if router.gossip_hops is None or source is None or model in self._announce_at:
             return []
-        self._announce_at[model] = now + router.pace.stretch(ANNOUNCE_NS)
-        own = router.directory.site(self._context.me)
+        self._announce_at[model] = now + router.cluster.pace.stretch(ANNOUNCE_NS)
+        own = router.cluster.directory.site(self._context.me)
         stations = [s for s in range(source.sky.n_satellites, source.sky.n_sites) if s != own]
         regions = (place.region for place in controller.deployment.places if place.region)
-        inside = (router.geometry.sites_inside([region], stations, [now]) for region in regions)
+        inside = (
+            router.cluster.geometry.sites_inside([region], stations, [now]) for region in regions
+        )
         return sorted(set().union(*inside))

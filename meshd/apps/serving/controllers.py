@@ -24,6 +24,7 @@ from meshd.apps.serving.model_names import MODELS_FILE, MODELS_MAX, published_mo
 from meshd.apps.serving.name_conflicts import NameConflicts
 from meshd.apps.serving.schema import ClientRow, HandOverRow, ReplicaRow, ServedModel, ServeRequest
 from meshd.apps.serving.summaries import summarize
+from meshd.cluster.directory import RUNS_TOO_OLD_RELEASE
 from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
@@ -36,7 +37,6 @@ from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import GroundStation
 from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region import RegionQuery
-from meshd.routing.directory import RUNS_TOO_OLD_RELEASE
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
@@ -226,7 +226,7 @@ class ModelControllers:
             raise MeshError("services-full", f"this daemon already serves {MODELS_MAX} models")
         self.places(request)
         for node in map(context.names.find, request.on):
-            if context.node.router.directory.is_too_old(node):
+            if context.node.cluster.directory.is_too_old(node):
                 message = f"{context.names.name_of(node)} {RUNS_TOO_OLD_RELEASE}"
                 raise MeshError("node-too-old", f"{message}; upgrade it, or leave it out")
             self._messenger.streams.check_node(node)
@@ -351,7 +351,7 @@ class ModelControllers:
         context = self._context
         name = group.deployment.spec.name
         self.kept[name] = controller = ModelController(
-            context.me, group.deployment, self.groups.coverage_reader, context.node.router.pace
+            context.me, group.deployment, self.groups.coverage_reader, context.node.cluster.pace
         )
         controller.inherit(group.placement, context.clock.now())
         if group.term.number and group.is_current:

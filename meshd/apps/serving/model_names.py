@@ -46,16 +46,16 @@ def published_models(context: DaemonContext) -> list[PublishedModel]:
 
 def _is_doubtful(context: DaemonContext, node: NodeId) -> bool:
     """Return whether another node is suspected, dead or in an outage, so its news may be stale."""
-    router = context.node.router
+    cluster = context.node.cluster
     return node != context.me and (
-        node in router.directory.suspects or router.outages.is_leaving(node)
+        node in cluster.directory.suspects or cluster.outages.is_leaving(node)
     )
 
 
 def _advertised(context: DaemonContext) -> list[PublishedModel]:
     """Return the models in the presences of all nodes that have not left, sorted by name."""
     found = []
-    for node, member in context.node.router.directory.members.items():
+    for node, member in context.node.cluster.directory.members.items():
         for feature in member.presence.features:
             if feature.startswith(MODEL) and context.node.membership.verdict(node) != "left":
                 kind, _, name = feature.removeprefix(MODEL).partition(".")
@@ -86,7 +86,7 @@ def find_model(context: DaemonContext, text: str, *, orphaned: bool = False) -> 
         raise NotFound("unknown-model", f"{message} (meet a far node with: meshd ping NODE)")
 
     def rank(model: PublishedModel) -> tuple[bool, bool, Instant]:
-        issued_at = context.node.router.directory.members[model.controller].issued_at
+        issued_at = context.node.cluster.directory.members[model.controller].issued_at
         return model.controller != context.me, _is_doubtful(context, model.controller), -issued_at
 
     return min(matches, key=rank)

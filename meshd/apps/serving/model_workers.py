@@ -92,7 +92,7 @@ async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId
         return isinstance(notification, BlobFailed | BlobStored) and notification.cid in wanted
 
     with context.driver.subscribe(concerned) as subscription:
-        patience_ns = context.node.router.pace.stretch(PATIENCE_NS)
+        patience_ns = context.node.cluster.pace.stretch(PATIENCE_NS)
         for cid in wanted:
             context.driver.post(BlobWanted(cid, source, patience_ns, owner=OwnerKind.MODEL))
         while not all(map(context.blobs.has, wanted)):

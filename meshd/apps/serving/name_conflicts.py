@@ -63,7 +63,7 @@ class NameConflicts:
         ]
 
     def _advertisement(self, node: NodeId, name: str) -> _Advertisement:
-        member = self._context.node.router.directory.members.get(node)
+        member = self._context.node.cluster.directory.members.get(node)
         return _Advertisement(node, name, member.issued_at if member else 0)
 
     def on_rival(self, node: NodeId, spec: ModelSpec) -> bool:

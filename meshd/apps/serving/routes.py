@@ -270,7 +270,7 @@ class ModelsApi(Application):
         return EmbeddingsResponse(serving.gateway, serving.chats, body)
 
     def _model_object(self, model: PublishedModel) -> JsonObject:
-        controller = self._context.node.router.directory.members[model.controller]
+        controller = self._context.node.cluster.directory.members[model.controller]
         since = {"created": controller.issued_at // SECOND, "owned_by": controller.presence.name}
         return {"id": model.name, "object": "model", **since}
 

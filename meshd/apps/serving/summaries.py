@@ -47,7 +47,7 @@ class Summaries:
 
         A controller that is unknown or too old is not asked.
         """
-        if not self._context.node.router.directory.knows(model.controller):
+        if not self._context.node.cluster.directory.knows(model.controller):
             return None
         sender, receiver = trio.open_memory_channel[ModelSummary](1)
         self._waiting[sender] = model

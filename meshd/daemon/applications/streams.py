@@ -294,7 +294,7 @@ class MeshStreams:
         return ticket if is_alive and issued_at == self._presence_time(node) else NO_TICKET
 
     def _presence_time(self, node: NodeId) -> Instant | None:
-        member = self._context.node.router.directory.members.get(node)
+        member = self._context.node.cluster.directory.members.get(node)
         return None if member is None else member.issued_at
 
     def read_clocks(self) -> tuple[Instant, Instant]:
@@ -330,7 +330,7 @@ class MeshStreams:
 
     def check_node(self, node: NodeId) -> None:
         """Raise `MeshError` "node-too-old" if a node is known not to support streams."""
-        directory = self._context.node.router.directory
+        directory = self._context.node.cluster.directory
         if not directory.supports(node, abilities.BYTE_STREAMS):
             message = f"{directory.name_of(node)} runs a release without streams; upgrade it"
             raise MeshError("node-too-old", message)
@@ -371,7 +371,7 @@ class MeshStreams:
             destination=node,
             port=STREAM_PORT,
             payload=STREAM.encode(message),
-            lifetime_ns=context.node.router.pace.stretch(PACKET_LIFETIME_NS),
+            lifetime_ns=context.node.cluster.pace.stretch(PACKET_LIFETIME_NS),
             priority=Priority.BULK if is_bulk else Priority.INTERACTIVE,
             avoid=self._links_to_avoid(node),
         )
@@ -386,7 +386,7 @@ class MeshStreams:
         """
         now = trio.current_time()
         self._avoided = {node: entry for node, entry in self._avoided.items() if entry[0] > now}
-        known = (node for node in nodes if node in self._context.node.router.directory.members)
+        known = (node for node in nodes if node in self._context.node.cluster.directory.members)
         new = [node for node in known if node not in self._avoided and node != self._context.me]
         self._avoided |= {node: (now + ROUTE_AROUND_S, self._links_of(node)) for node in new}
         for streams in self._streams.values() if new else ():

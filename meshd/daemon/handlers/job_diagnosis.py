@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from meshd.cluster.directory import Directory
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistory
 from meshd.scheduler.jobs.coordinator.stages import INPUT_ERRORS
 from meshd.scheduler.jobs.identity import given_id

@@ -7,6 +7,7 @@ from itertools import islice
 
 import trio
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import BlobWanted, FilesWanted, OwnerKind
 from meshd.core.ports import BlobUnreadable
 from meshd.daemon.access.decision import is_visible
@@ -23,7 +24,6 @@ from meshd.node.output_survey import (
 )
 from meshd.node.requests.job_inspection import REFRESH_S, lists_have_arrived
 from meshd.node.requests.job_lookup import user_of_job
-from meshd.routing.tolerances import PLACEMENT
 from protocols.types import SECOND, Cid, JobId, NodeId
 
 FETCH_S = 3.0
@@ -78,7 +78,7 @@ async def survey_jobs(
     if not (wanted := _fetchable(context, evidence, found)):
         return found
     kind = OwnerKind.DOWNLOAD
-    timeout_ns = context.node.router.pace.stretch(round(FETCH_S * SECOND))
+    timeout_ns = context.node.cluster.pace.stretch(round(FETCH_S * SECOND))
     with holding(context, kind, list(wanted)):
         for cid, sink in wanted.items():
             context.driver.post(BlobWanted(cid, sink, timeout_ns, owner=kind))

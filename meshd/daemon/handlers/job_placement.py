@@ -183,9 +183,9 @@ def assess_nodes(
     constraints = PlacementConstraints(router)
     standing: dict[NodeId, Candidate | str] = {}
     for member in sorted(
-        router.directory.members, key=lambda member: (delays.get(member, NEVER_NS), member)
+        router.cluster.directory.members, key=lambda member: (delays.get(member, NEVER_NS), member)
     ):
-        if member in router.directory.suspects:
+        if member in router.cluster.directory.suspects:
             standing[member] = LEFT if node.membership.verdict(member) == "left" else SUSPECTED
         else:
             standing[member] = loads.assess(member, scheduler_delays, now)
@@ -245,8 +245,8 @@ class JobPlanner:
 
     def _traffic(self) -> JobTraffic:
         """Predict the traffic of the placed runs."""
-        router = self._context.node.router
-        if not router.geometry.names:
+        cluster = self._context.node.cluster
+        if not cluster.geometry.names:
             return JobTraffic(None, None, None, None, [])
         traffic, unstated = self._dry_run.traffic()
         unsized = sum(size is None for size in self._sizes.values())
@@ -283,7 +283,7 @@ class JobPlanner:
 
     def _energy_j(self, run: PlannedRun) -> float | None:
         """Estimate a run's energy from the node's power per slot; None if it reports no power."""
-        member = self._context.node.router.directory.members.get(run.node)
+        member = self._context.node.cluster.directory.members.get(run.node)
         slot_w = member.presence.slot_w if member else None
         return None if slot_w is None else slot_w * (run.ends_ns - run.starts_ns) / SECOND
 

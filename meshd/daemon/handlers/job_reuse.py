@@ -70,7 +70,7 @@ def forecast_reuse(
 def _loss(context: DaemonContext, row: JobRow, run: CachedRun) -> str:
     """Return why an earlier output cannot be had, as far as this node can tell, or ""."""
     node = context.node
-    directory = node.router.directory
+    directory = node.cluster.directory
     name = context.names.name_of(run.node)
     if directory.knows(run.node) and not may_recall(node.scheduler.ownership, row, run.node):
         return f"its output is on {name}, whose operator the job does not allow"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
+from meshd.cluster.blob_traffic import is_in_orbit, total_traffic
 from meshd.daemon.api.schema.jobs import JobTraffic
 from meshd.node.requests.job_waits import counted
-from meshd.routing.blob_traffic import is_in_orbit, total_traffic
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.states import JobView, Phase, ShardRow
@@ -37,10 +37,11 @@ def measured_traffic(
     unknown = [f"{counted(unsigned, 'shard')} without a receipt at this node"] if unsigned else []
     if hosted := sum(is_child(receipt.job) for _, receipt in runs):
         unknown.append(f"the transfers to the hosts of {counted(hosted, 'shard')} in child jobs")
-    if not router.geometry.names:
+    if not router.cluster.geometry.names:
         return JobTraffic(None, None, None, byte_hops, unknown)
     unmeasured = sum(
-        row.traffic is None and not all(map(router.directory.knows, (receipt.node, guardians[0])))
+        row.traffic is None
+        and not all(map(router.cluster.directory.knows, (receipt.node, guardians[0])))
         for row, receipt in runs
         if receipt.input_byte_hops and not is_child(receipt.job)
     )
@@ -76,7 +77,7 @@ def _result_traffic(
     if None in archives:
         return None
     size = min(row.byte_hops, receipt.output_bytes + sum(filter(None, archives)))
-    directory = router.directory
+    directory = router.cluster.directory
     grounded = [not is_in_orbit(directory, node) for node in (receipt.node, sink)]
     # A node without a site is wired to a station, and that link is of none of the three kinds.
     wired = sum(

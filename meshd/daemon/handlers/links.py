@@ -136,7 +136,7 @@ class LinksApi:
             await driver.submit(StandingLinkRequested(node, address))
             await driver.wait_until(settled, CONNECT_S)
             if neighbours.ready_link(node) is not None:
-                directory = self._node.router.directory
+                directory = self._node.cluster.directory
                 await driver.wait_until(lambda: node in directory.members, INTRODUCTION_S)
                 settled()
         link = next((n for n in neighbours.view() if n.link == neighbours.ready_link(node)), None)
@@ -182,7 +182,7 @@ class LinksApi:
     def _redial_warning(self, node: NodeId) -> str | None:
         """Return the reason why the link to a node may return after it is removed, or None."""
         name = self._names.name_of(node)
-        directory = self._node.router.directory
+        directory = self._node.cluster.directory
         if directory.is_too_old(node) and node in self._node.neighbours.callers:
             return (
                 f"{name} runs an earlier release, and will dial again; "

@@ -104,7 +104,7 @@ class MetricsCollector(Collector):
         yield _gauge(
             "meshd_members",
             "Nodes known to this daemon, including itself.",
-            len(node.router.directory.members),
+            len(node.cluster.directory.members),
         )
         plan = node.router.plan
         if plan is not None:

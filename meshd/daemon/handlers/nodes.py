@@ -102,7 +102,7 @@ class NodesApi:
             links_down=links_down(context, now),
             links_missing=list(map(self._names.name_of, node.router.missing_neighbours)),
             refused_by=self._refusals(),
-            members=len(node.router.directory.members),
+            members=len(node.cluster.directory.members),
             membership=self._member_counts(now),
             plan=self._plan(),
             lattice=self._lattice(now),
@@ -161,13 +161,13 @@ class NodesApi:
         gone = self._node.membership.gone
         return sorted(
             self._names.name_of(node)
-            for node, member in self._node.router.directory.members.items()
+            for node, member in self._node.cluster.directory.members.items()
             if not can_decrypt(member.presence.features) and node not in gone
         )
 
     def _too_old_nodes(self) -> list[str]:
         """Return the names of the nodes that must be upgraded, unless they have left or died."""
-        directory = self._node.router.directory
+        directory = self._node.cluster.directory
         too_old = filter(directory.is_too_old, directory.members)
         return sorted(self._names.name_of(node) for node in too_old if not directory.is_gone(node))
 
@@ -177,7 +177,7 @@ class NodesApi:
         return {status.value: jobs.count(status) for status in JobStatus}
 
     def _member_counts(self, now: Instant) -> MemberCounts:
-        members = self._node.router.directory.members
+        members = self._node.cluster.directory.members
         counts = Counter(self._state_of(member, now)[0] for member in members)
         return MemberCounts(
             alive=counts["alive"],
@@ -229,7 +229,7 @@ class NodesApi:
             *router.plan_ids,
             sites=self._context.lattice.spec.lattice.n_sites,
             contacts=len(peers),
-            contacts_unknown=sum(router.directory.node_at(site) is None for site in peers),
+            contacts_unknown=sum(router.cluster.directory.node_at(site) is None for site in peers),
         )
 
     def _plan(self) -> PlanSummary | None:
@@ -301,7 +301,7 @@ class NodesApi:
         behind = {each.node for each in node.sky.behind(now)}
         problems = problems_by_node(context)
         rows = []
-        for member, known in node.router.directory.members.items():
+        for member, known in node.cluster.directory.members.items():
             presence = known.presence
             memory = memory_in(presence.features)
             delay = delays.get(member)
@@ -328,7 +328,7 @@ class NodesApi:
                     drained=member in drained,
                     operator=_operator_of(presence),
                     encrypts=can_decrypt(presence.features),
-                    too_old=node.router.directory.is_too_old(member),
+                    too_old=node.cluster.directory.is_too_old(member),
                     behind=member in behind,
                     memory_mb=memory.size_mb or None,
                     memory_configured=memory.is_configured,
@@ -351,12 +351,12 @@ class NodesApi:
         has a standing link.
         """
         router = self._node.router
-        site = router.directory.site(node)
+        site = router.cluster.directory.site(node)
         if site is None or router.node_index.vertex.get(node) in router.overlay.standing:
             return None
-        if router.geometry.peers_of(site, now):
+        if router.cluster.geometry.peers_of(site, now):
             return None
-        contacts = router.geometry.contacts_of(site, now, now + HOUR)
+        contacts = router.cluster.geometry.contacts_of(site, now, now + HOUR)
         return next((contact.begin for contact in contacts if contact.begin > now), None)
 
 
@@ -366,7 +366,7 @@ def links_down(context: DaemonContext, now: Instant) -> list[DownLink]:
     links = []
     for node, (since, code, message) in neighbours.failed.items():
         is_wanted = neighbours.keeps_standing_link(node) or _awaits_call(context, node)
-        if is_wanted and not context.node.router.outages.forbids_link(node, now):
+        if is_wanted and not context.node.cluster.outages.forbids_link(node, now):
             closure = "the peer stopped answering" if code == "silent" else "it was closed"
             name = context.names.name_of(node)
             cut = context.laboratory.state.is_cut((context.me, node))
@@ -381,7 +381,7 @@ def _awaits_call(context: DaemonContext, node: NodeId) -> bool:
     """
     return (
         node in context.node.neighbours.callers
-        and node in context.node.router.directory.members
+        and node in context.node.cluster.directory.members
         and context.node.membership.verdict(node) != "left"
         and not context.names.site_of(node)
     )

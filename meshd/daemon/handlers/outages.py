@@ -33,7 +33,7 @@ class OutagesApi:
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
-        self._router = context.node.router
+        self._cluster = context.node.cluster
 
     def list_outages(self) -> OutageList:
         """List the known outages that have not ended."""
@@ -46,7 +46,7 @@ class OutagesApi:
         source = self._context.plan_source
         sky = None if source is None else source.at(self._context.clock.now()).sky
         entries = []
-        directory = self._router.directory
+        directory = self._cluster.directory
         for name, elements in zip(sky.names, sky.elements, strict=False) if sky else ():
             if elements.norad_id and (node := directory.node_named(name)) is not None:
                 entries.append(CatalogEntry(elements.norad_id, node, directory.name_of(node)))

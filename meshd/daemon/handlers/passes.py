@@ -82,7 +82,7 @@ class PassesApi:
     def _peer_site(self, text: str) -> str | None:
         """Return the site that a name stands for, or None for this node's own."""
         names = self._context.names
-        geometry = self._context.node.router.geometry
+        geometry = self._context.node.cluster.geometry
         try:
             site = geometry.names[geometry.index_of(text)]
         except NotFound:

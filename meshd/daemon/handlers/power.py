@@ -42,8 +42,8 @@ def sunlight_at(node: Node, other: NodeId, now: Instant) -> tuple[bool | None, s
 
     Both values are None if the node is not a satellite with a known orbit.
     """
-    site = node.router.directory.satellite(other)
-    return (None, None) if site is None else _light(node.router.geometry.sunlight(site), now)
+    site = node.cluster.directory.satellite(other)
+    return (None, None) if site is None else _light(node.cluster.geometry.sunlight(site), now)
 
 
 def _light(light: Sunlight, now: Instant) -> tuple[bool, str | None]:

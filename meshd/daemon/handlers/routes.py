@@ -112,10 +112,10 @@ class RoutesApi:
             source = await self.predictions.source_over(source, (now, now + request.length()))
             coverage = partial(region_coverage, source.sky, source.policy, request, now)
             answer = msgspec.convert(await trio.to_thread.run_sync(coverage), RegionAnswer)
-        router = self._node.router
+        cluster = self._node.cluster
         rows: list[SatellitePass | NearestSatellite] = [*answer.now, *answer.next, *answer.nearest]
         for row in rows:
-            row.node = router.directory.node_named(row.satellite) if row.satellite else None
+            row.node = cluster.directory.node_named(row.satellite) if row.satellite else None
         return answer
 
     async def route(self, ends: RouteEnds, query: RouteQuery) -> JsonObject:
@@ -151,7 +151,7 @@ class RoutesApi:
             answer = {**answer, "full_links": self._full_links(answer)}
         if answer.get("basis") != "plan":
             return answer
-        directory = self._node.router.directory
+        directory = self._node.cluster.directory
         nodes = {site: directory.node_named(site) for site in _sites_on(answer)}
         absent = [site for site, node in nodes.items() if node is None or directory.is_gone(node)]
         return {**answer, "without_node": absent}

@@ -60,6 +60,7 @@ class SceneApi:
         self._events = events
         self._node = context.node
         self._router = context.node.router
+        self._cluster = context.node.cluster
         self.work = WorkLog(context)
         self._counted: tuple[Instant, dict[tuple[NodeId, NodeId, LinkId], int]] = (0, {})
         self._rates: dict[tuple[NodeId, NodeId], float] = {}
@@ -137,21 +138,21 @@ class SceneApi:
         characters of the node's id appended. A living node keeps a name whose other bearers are
         gone.
         """
-        directory = self._router.directory
+        directory = self._cluster.directory
         keys = {node: member.presence.site for node, member in directory.members.items()}
         placeless = {node: directory.name_of(node) for node in keys if directory.site(node) is None}
         counts = Counter(placeless.values())
         living = Counter(name for node, name in placeless.items() if not directory.is_gone(node))
         for node, name in placeless.items():
             is_shared = (counts if directory.is_gone(node) else living)[name] > 1
-            is_taken = is_shared or self._router.geometry.site_of(name) is not None
+            is_taken = is_shared or self._cluster.geometry.site_of(name) is not None
             keys[node] = f"{name} {node[-6:]}" if is_taken or not name else name
         return keys
 
     def _key(self, keys: dict[NodeId, str], node: NodeId) -> str:
         """Return a node's key, or its name if a fault keeps this daemon from hearing of it."""
         names = self._context.laboratory.state.names
-        return keys.get(node) or names.get(node) or self._router.directory.name_of(node)
+        return keys.get(node) or names.get(node) or self._cluster.directory.name_of(node)
 
     def _suggested(self, keys: dict[NodeId, str]) -> list[tuple[str, str]]:
         """Return the pairs of endpoints whose routes the dashboard offers, preferring ground
@@ -172,7 +173,10 @@ class SceneApi:
         behind = {each.node for each in self._node.sky.behind(now)}
         for node, key in keys.items():
             row = SceneNode(
-                key, membership.verdict(node) or "alive", self._router.directory.name_of(node), node
+                key,
+                membership.verdict(node) or "alive",
+                self._cluster.directory.name_of(node),
+                node,
             )
             row.drained = node in drained
             row.behind = node in behind
@@ -258,7 +262,7 @@ class SceneApi:
         context = self._context
         for down in links_down(context, context.clock.now()):
             yield frozenset((context.me, NodeId(down.node)))
-        yield from (ends for ends in faulty if None in map(self._router.directory.site, ends))
+        yield from (ends for ends in faulty if None in map(self._cluster.directory.site, ends))
         for cable in context.laboratory.state.cables:
             if any(map(self._node.membership.verdict, cable.ends)):
                 yield frozenset(cable.ends)
@@ -320,7 +324,10 @@ class SceneApi:
             router.node_index.vertex.get(node, -1) for node in (there.path if there else ())
         )
         standing = any(v in dict(router.overlay.standing.get(u, ())) for u, v in pairwise(vertices))
-        if not standing and None not in (router.directory.site(a), router.directory.site(b)):
+        if not standing and None not in (
+            router.cluster.directory.site(a),
+            router.cluster.directory.site(b),
+        ):
             return None
         begin_s, finish_s = (edge / SECOND for edge in request.frame)
         span = RouteSpan(

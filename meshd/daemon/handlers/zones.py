@@ -52,7 +52,7 @@ class ZonesApi:
         if context.node.roll_calls is None:
             message = "only a lattice has zones: start this daemon with --constellation spacex-odc"
             raise NotFound("no-sky", f"{message}, or list its nodes with `meshd nodes`")
-        geometry = context.node.router.geometry
+        geometry = context.node.cluster.geometry
         layout = context.node.roll_calls.directory.layout
         districts: Sequence[int] = range(layout.n_districts)
         if request.satellite:

@@ -13,12 +13,12 @@ from enum import IntEnum
 from itertools import pairwise
 from typing import NamedTuple
 
+from meshd.cluster.blob_traffic import is_in_orbit
+from meshd.cluster.tolerances import TRANSFER
 from meshd.core import BlobWanted
-from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import REUSE_NS, bottleneck_bps
 from meshd.routing.router import Router
-from meshd.routing.tolerances import TRANSFER
 from protocols.blob import REFERRALS_MAX
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
@@ -194,14 +194,14 @@ class SourceCosts:
 
     def _predict(self, node: NodeId, now: Instant) -> _Route:
         router = self._router
-        if router.directory.is_gone(node):
+        if router.cluster.directory.is_gone(node):
             return _Route(Reach.NO_ROUTE)
         window = router.exchange_window(node, now)
         path = router.predict(node, self._me, window.begin)
         if path is None:
             return _Route(Reach.NO_ROUTE)
         gap_ns = window.begin - now + window.wait_ns
-        sides = pairwise(is_in_orbit(router.directory, each) for each in path.path)
+        sides = pairwise(is_in_orbit(router.cluster.directory, each) for each in path.path)
         weight = GROUND_WEIGHT if any(a != b for a, b in sides) else 1
         reach = Reach.BEHIND_GAP if gap_ns else Reach.IN_CONTACT
         return _Route(reach, gap_ns + 2 * path.travel_ns, bottleneck_bps(router, path) / weight)

@@ -6,12 +6,12 @@ from collections import OrderedDict, deque
 from collections.abc import Container, Iterator, Mapping, Set
 from dataclasses import dataclass
 
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Effect, Note, OpenBlob, OwnerKind, Persist, ReleaseBlob, Started
 from meshd.core.blob_ledger import footprint
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.holds import WORK_KINDS, Holds
-from meshd.routing.steady_clock import SteadyClock
 from protocols.cid import cid_of
 from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
 

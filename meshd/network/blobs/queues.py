@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from meshd.cluster.tolerances import TRANSFER
 from meshd.core import CloseBlob, Effect
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import pipeline_depth
 from meshd.network.blobs.sources import BlobSource
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import TRANSFER
 from protocols.types import Cid, Instant, NodeId
 
 

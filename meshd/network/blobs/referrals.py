@@ -16,13 +16,13 @@ from functools import cache
 from itertools import islice
 from typing import TypeAlias
 
+from meshd.cluster.blob_traffic import is_in_orbit
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import OwnerKind
 from meshd.network.blobs.holds import Holds
-from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import bottleneck_bps
 from meshd.routing.router import Prediction, Router
-from meshd.routing.tolerances import PROMPT
 from protocols.blob import UPSTREAM_MAX, FetchState
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.certificate import decode_certificate
@@ -86,6 +86,7 @@ class Referrals:
     def __init__(self, me: NodeId, router: Router, holds: Holds) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._holds = holds
         self._trees: dict[Cid, _Tree] = {}
         """The fetchers of each blob. Those that the server serves are in order of seniority."""
@@ -128,7 +129,9 @@ class Referrals:
         """Return a holder with a faster route than the server's or, if shared, a shorter one."""
         router = self._router
         tree = self._trees[cid]
-        if tree.keys() <= {peer} or (not router.has_lasers and is_in_orbit(router.directory, peer)):
+        if tree.keys() <= {peer} or (
+            not router.has_lasers and is_in_orbit(router.cluster.directory, peer)
+        ):
             return None
         route = router.predict(self._me, peer, now)
         if route is None:
@@ -168,7 +171,7 @@ class Referrals:
         server feeds far more slowly than it would feed the peer.
         """
         delays = self._router.delays_from(peer, now)
-        unsuitable = {peer, *shunned, *self._router.directory.suspects}
+        unsuitable = {peer, *shunned, *self._cluster.directory.suspects}
         feed = cache(lambda root: self._open_route(self._me, root, own_bps / SPEEDUP_MIN, now))
         for holder in sorted(tree, key=lambda node: delays.get(node, math.inf)):
             line = _line_of(tree, holder)
@@ -215,7 +218,7 @@ class Referrals:
         lines.sort(
             key=lambda line: (tree[line[0]].children // FANOUT, len(line), recency[line[-1]])
         )
-        suspects = self._router.directory.suspects
+        suspects = self._cluster.directory.suspects
         for line in lines:
             if not any(node in unsuitable or node in suspects for node in line):
                 yield line[0]
@@ -226,7 +229,7 @@ class Referrals:
         """Return the `_open_route` from a holder to a peer, if both have the same operator."""
         operator = self._operator_of(peer)
         is_foreign = operator is None or self._operator_of(holder) != operator
-        if is_foreign and self._router.directory.is_shared:
+        if is_foreign and self._cluster.directory.is_shared:
             return None
         return self._open_route(holder, peer, rate_bps, now)
 
@@ -241,7 +244,7 @@ class Referrals:
 
     def _operator_of(self, node: NodeId) -> str | None:
         """Return the operator in a node's certificate, or None if no certificate is known."""
-        member = self._router.directory.members.get(node)
+        member = self._cluster.directory.members.get(node)
         if member is not None and member.presence.certificate is not None:
             with suppress(ProtocolError):
                 return decode_certificate(member.presence.certificate).operator

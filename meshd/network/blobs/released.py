@@ -29,7 +29,7 @@ class ReleasedBlobs:
         self._blob_holders = context.blob_holders
         self._blob_traffic = context.blob_traffic
         self.listeners: list[Callable[[Cid], None]] = []
-        self._router = context.router
+        self._cluster = context.cluster
         self._pins = context.pins
         self._released: OrderedDict[Cid, Instant] = OrderedDict()
         """The steady time of each blob's latest release, oldest first."""
@@ -38,7 +38,7 @@ class ReleasedBlobs:
         """Take note of the releases among some effects."""
         for effect in effects:
             if type(effect) is ReleaseBlob:
-                self._add(effect.cid, self._router.steady.read(now))
+                self._add(effect.cid, self._cluster.steady.read(now))
 
     def _add(self, cid: Cid, steady: Instant) -> None:
         released = self._released

@@ -43,6 +43,7 @@ class BlobSource:
     def __init__(self, node: NodeId, router: Router, rates: RouteRates, now: Instant) -> None:
         self.node = node
         self._router = router
+        self._cluster = router.cluster
         self._rates = rates
         self._queues: dict[int, OrderedDict[Cid, BlobFetch]] = {}
         """All fetches from the node, whether they run or not, by priority and then by age."""
@@ -174,7 +175,7 @@ class BlobSource:
 
         It is 0 for an unknown source, which is asked for no more than `WINDOW_BASE`.
         """
-        if not self._router.directory.knows(self.node):
+        if not self._cluster.directory.knows(self.node):
             return 0
         return self.delivery.window // max(1, len(self.running))
 

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import NamedTuple, TypeAlias
 
+from meshd.cluster.tolerances import MULTIPATH
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import REUSE_NS, THIN_BPS, bottleneck_bps
 from meshd.routing.router import Router
-from meshd.routing.tolerances import MULTIPATH
 from protocols.blob import FetchState, Want, WantRun
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, NodeId
@@ -54,7 +54,7 @@ def shared_link(
 
     The link must have a planned rate that is not thin, and no later link may be slower.
     """
-    if size <= CHUNK_BYTES_MAX or not router.geometry.names:
+    if size <= CHUNK_BYTES_MAX or not router.cluster.geometry.names:
         return None
     route = router.predict(me, peer, now)
     if route is None or not route.hops or route.is_estimate or MULTIPATH.is_gap(route.wait_ns):
@@ -102,7 +102,7 @@ class Turns:
         self._waiting: dict[_Turn, None] = {}
         self._sending: dict[_Turn, None] = {}
         self._held = 0
-        self._held_max = router.directory.budget_of(me).scale(HELD_MAX)
+        self._held_max = router.cluster.directory.budget_of(me).scale(HELD_MAX)
         self.progress = 0
         """Number of pieces of ranked transfers that have left."""
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 
 from meshd.base.waits import Backoff
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import (
     Effect,
     Event,
@@ -36,7 +37,6 @@ from meshd.network.courier import Courier
 from meshd.network.files.published import PUBLISHED_MAX, PublishedFiles
 from meshd.network.files.table import FileTable
 from meshd.network.retries import RetryQueue
-from meshd.routing.tolerances import PLACEMENT
 from protocols.codecs import FILE
 from protocols.errors import ProtocolError
 from protocols.features import FILES
@@ -195,7 +195,7 @@ class FileListings:
         return [Persist(EXCLUDED_ROW.prefix + node, None)]
 
     def _says_it_has_files(self, node: NodeId) -> bool:
-        member = self._router.directory.members.get(node)
+        member = self._router.cluster.directory.members.get(node)
         return member is not None and FILES in member.presence.features
 
     def _forget(self, node: NodeId) -> list[Effect]:
@@ -217,7 +217,7 @@ class FileListings:
         presence of a far node in a lattice may be old.
         """
         self._is_following |= wanted.follow
-        members = self._router.directory.members
+        members = self._router.cluster.directory.members
         if wanted.nodes:
             nodes = {node for node in wanted.nodes if node in members}
         else:
@@ -233,7 +233,7 @@ class FileListings:
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a request that waits for the next contact, and schedule the one after it."""
         listing = self._listings[node]
-        steady = self._router.steady.read(now)
+        steady = self._router.cluster.steady.read(now)
         trip = None if listing.is_excluded else self._router.round_trip(node, now)
         listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
@@ -302,7 +302,7 @@ class FileListings:
             # If even the whole list was wrong, the next attempt waits for the next poll.
             return effects if was_wrong else [*self._ask(node, now), *effects]
         # The publisher's clock may be wrong, but it replied between the request and now.
-        steady = self._router.steady.read(now)
+        steady = self._router.cluster.steady.read(now)
         listing.as_of = min(steady, max(changes.until, listing.asked_at, listing.as_of))
         listing.asked_at = 0
         if not table.files and not self._says_it_has_files(node):

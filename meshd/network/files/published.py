@@ -124,7 +124,7 @@ class PublishedFiles:
         self._withdraw_at: Instant | None = None
         """The time at which the advertisement ends, or None while there are files."""
         self._me = me
-        self._router = router
+        self._cluster = router.cluster
         self._blobs = blobs
         self.holds = blobs.holds
         self._table = FileTable(FILE_ROW.prefix)
@@ -205,7 +205,7 @@ class PublishedFiles:
         return file.copy != SECOND_COPY and file not in self.in_doubt
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         match event:
             case BlobStored(cid=cid):
                 self._damaged.pop(cid, None)
@@ -236,12 +236,12 @@ class PublishedFiles:
 
     def next_deadline(self) -> Instant | None:
         if self._review_at is not None:
-            return self._router.steady.mission_time(self._review_at)
+            return self._cluster.steady.mission_time(self._review_at)
         oldest = self._table.oldest()
         expiry = None if oldest is None else self.retention.expiry(oldest.published_at)
         repair_by = next(iter(self._damaged.values()), None)
         times = [at for at in (expiry, repair_by, self._withdraw_at) if at is not None]
-        return self._router.steady.mission_time(min(times)) if times else None
+        return self._cluster.steady.mission_time(min(times)) if times else None
 
     def _restore(self, started: Started, steady: Instant) -> list[Effect]:
         """Hold the stored files again, and await the repair of those whose blobs are gone."""
@@ -442,7 +442,7 @@ class PublishedFiles:
     def _stamped(
         self, file: FilePublished | OutputFile, copy: Literal[1, 2] | None, now: Instant
     ) -> PublishedFile:
-        stamp = self._next_stamp(self._router.steady.read(now))
+        stamp = self._next_stamp(self._cluster.steady.read(now))
         dated_at = now if abs(now - stamp) >= SECOND else None
         return PublishedFile(file.name, file.cid, file.size, stamp, copy, dated_at)
 
@@ -455,7 +455,7 @@ class PublishedFiles:
         is_foreign: bool = False,
     ) -> list[Effect]:
         """Add a file, in place of any with the same name."""
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         earlier = self.get(file.name)
         self.holds.declare(OwnerKind.FILE, file.name, [file.cid])
         effects: list[Effect] = [self._table.put(file)]
@@ -482,7 +482,7 @@ class PublishedFiles:
 
     def remove_surplus(self, name: str, now: Instant) -> list[Effect]:
         """Remove a needless copy of an output without a record, so that it may come back later."""
-        return self._remove(name, self._router.steady.read(now))
+        return self._remove(name, self._cluster.steady.read(now))
 
     def _forget_removal(self, name: str) -> Persist:
         del self._removed_outputs[name]
@@ -526,7 +526,7 @@ class PublishedFiles:
     # --- damage -----------------------------------------------------------------------------------
 
     def _await_repair(self, cid: Cid, steady: Instant) -> None:
-        self._damaged[cid] = steady + self._router.pace.stretch(REPAIR_WAIT_NS)
+        self._damaged[cid] = steady + self._cluster.pace.stretch(REPAIR_WAIT_NS)
         self._damaged.move_to_end(cid)
 
     def _drop_unrepaired(self, steady: Instant) -> list[Effect]:
@@ -564,7 +564,7 @@ class PublishedFiles:
 
     def changes(self, after: Instant, now: Instant) -> FileChanges:
         """Return the oldest changes later than `after`, as many as fit in one reply."""
-        self._stamp = max(self._stamp, self._router.steady.read(now))
+        self._stamp = max(self._stamp, self._cluster.steady.read(now))
         first = self._table.oldest()
         oldest = self._stamp + 1 if first is None else first.published_at
         files = list(islice(self._table.after(after), CHANGES_MAX + 1))

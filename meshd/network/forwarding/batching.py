@@ -19,10 +19,10 @@ from msgspec import UNSET
 
 import protocols
 from meshd.base.waits import Pace
+from meshd.cluster.local_health import LocalHealth
 from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
 from meshd.routing.earliest_arrival import transmission_ns
-from meshd.routing.local_health import LocalHealth
 from meshd.routing.route_rates import RouteRates, bytes_within
 from protocols.bounds import PARCEL_PARTS_MAX
 from protocols.errors import ProtocolError

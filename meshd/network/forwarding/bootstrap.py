@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from msgspec import UNSET
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import (
     BootstrapAddressChanged,
     Effect,
@@ -28,7 +29,6 @@ from meshd.network.forwarding.neighbours import Neighbours
 from meshd.network.forwarding.planned_gaps import PlannedGaps
 from meshd.network.forwarding.seeds import Seeds
 from meshd.network.gossip.saved_statements import SAVED_ROW
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from protocols.record import Presence, Statement
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
@@ -71,6 +71,7 @@ class Bootstrap:
     ) -> None:
         self._neighbours = neighbours
         self._router = neighbours.router
+        self._cluster = neighbours.router.cluster
         self._seeds = Seeds(configured)
         neighbours.seeds = self._seeds
         self._gaps = PlannedGaps(neighbours.me, neighbours.router)
@@ -250,7 +251,7 @@ class Bootstrap:
         if self._gaps.has_joined and self._missed_since is None:
             self._missed_since = now
             late_ns = PASS_TOLERANCE_NS if self._gaps.may_be_late(now) else 0
-            self._dial_at = max(self._dial_at, now + late_ns + dial_timeout_ns(self._router.pace))
+            self._dial_at = max(self._dial_at, now + late_ns + dial_timeout_ns(self._cluster.pace))
         if self._dial_at <= now:
             effects += self._dial(alone_ns)
             self._dial_at = now + ANSWER_NS

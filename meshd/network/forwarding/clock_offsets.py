@@ -13,9 +13,9 @@ from dataclasses import dataclass
 import msgspec
 
 import protocols
+from meshd.cluster.clocks import AGREEMENT_NS, CORRECTION_MAX_NS, correction_ns
 from meshd.core import ClockMeasured, Effect, Note, SendFrame
 from meshd.network.forwarding.handshake import Neighbour
-from meshd.routing.clocks import AGREEMENT_NS, CORRECTION_MAX_NS, correction_ns
 from meshd.routing.router import Router
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.forward import Hop, Packet
@@ -47,8 +47,8 @@ class LinkClocks:
     """Keeps the clock offset across each ready link, and measures it again when it is in doubt."""
 
     def __init__(self, router: Router) -> None:
-        self._router = router
-        self._fresh_ns = router.pace.stretch(FRESH_NS)
+        self._cluster = router.cluster
+        self._fresh_ns = router.cluster.pace.stretch(FRESH_NS)
         self._links: dict[LinkId, _Estimate] = {}
 
     def measure(
@@ -68,11 +68,11 @@ class LinkClocks:
             known.ahead_ns = 0
         elif not least_ns <= known.ahead_ns <= most_ns:
             known.ahead_ns = (least_ns + most_ns) // 2
-        self._router.clocks.learn(node, known.ahead_ns)
+        self._cluster.clocks.learn(node, known.ahead_ns)
         if now - reply.answers <= CORRECTION_MAX_NS:  # A longer round trip may span a step.
             self._compare(node, known.ahead_ns, now)
         ahead_ns = correction_ns(known.ahead_ns)
-        is_news = ahead_ns != self._router.outages.ahead_ns(node)
+        is_news = ahead_ns != self._cluster.outages.ahead_ns(node)
         return known.ahead_ns, [ClockMeasured(node, ahead_ns)] if is_news else []
 
     def on_hello(self, node: NodeId, hello: Hello, now: Instant) -> list[Effect]:
@@ -82,11 +82,11 @@ class LinkClocks:
         note is repeated at most once an hour, which keeps the health report of the error current.
         """
         ahead_ns = now - hello.sent_at
-        is_gross = abs(ahead_ns) > self._router.pace.stretch(GROSS_NS)
-        if hello.answers or not is_gross or node not in self._router.directory.members:
+        is_gross = abs(ahead_ns) > self._cluster.pace.stretch(GROSS_NS)
+        if hello.answers or not is_gross or node not in self._cluster.directory.members:
             return []
-        before = self._router.clocks.errors.get(node)
-        is_news = before is None or before.at // HOUR != self._router.steady.read(now) // HOUR
+        before = self._cluster.clocks.errors.get(node)
+        is_news = before is None or before.at // HOUR != self._cluster.steady.read(now) // HOUR
         self._compare(node, ahead_ns, now)
         note = Note("clock-differs", {"node": node, "ahead_s": round(ahead_ns / SECOND)})
         return [note] if is_news else []
@@ -97,13 +97,13 @@ class LinkClocks:
         It does if the peer has dialled, and disagrees with a date to which this node has jumped.
         Closing the link would only make the peer redial for the rest of the pass.
         """
-        has_jumped = self._router.steady.unconfirmed_ns != 0
-        return has_jumped and not link.dialled and link.node in self._router.clocks.errors
+        has_jumped = self._cluster.steady.unconfirmed_ns != 0
+        return has_jumped and not link.dialled and link.node in self._cluster.clocks.errors
 
     def _compare(self, node: NodeId, ahead_ns: Duration, now: Instant) -> None:
-        steady = self._router.steady
+        steady = self._cluster.steady
         steady.on_neighbour(ahead_ns, now)
-        self._router.clocks.on_measured(node, ahead_ns, steady.read(now))
+        self._cluster.clocks.on_measured(node, ahead_ns, steady.read(now))
 
     def end(self, link: LinkId) -> None:
         self._links.pop(link, None)
@@ -122,7 +122,7 @@ class LinkClocks:
             return translated(packet, known.ahead_ns), False
         stamp = packet.hops[-1].arrived_at
         left_ns = expiry(packet) - stamp + AGREEMENT_NS
-        age_max_ns = min(left_ns, self._router.pace.stretch(HELD_NS))
+        age_max_ns = min(left_ns, self._cluster.pace.stretch(HELD_NS))
         return translated(packet, known.ahead_ns), self._is_in_doubt(link, stamp, age_max_ns, now)
 
     def probe(self, link: LinkId, now: Instant) -> list[Effect]:

@@ -15,12 +15,12 @@ import msgspec
 
 import protocols
 from meshd.base.waits import Pace
+from meshd.cluster.directory import Directory
 from meshd.core import Persist
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.network.forwarding.fair_queue import FairQueue, Flow
 from meshd.network.forwarding.fair_queue import Key as Key
 from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
-from meshd.routing.directory import Directory
 from protocols.forward import Packet
 from protocols.priority import Priority
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget

@@ -84,6 +84,7 @@ class Detours:
     ) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._full_links = full_links
         self._destinations: dict[NodeId, _Paths] = {}
         self._custody = custody
@@ -118,7 +119,7 @@ class Detours:
         if packet.destination not in held_back and (routed := self._with_path(packet, now)):
             return routed
         if not held_back:
-            self._release_at = now + self._router.pace.stretch(RELEASE_NS)
+            self._release_at = now + self._cluster.pace.stretch(RELEASE_NS)
         self._custody.update(
             Custody(packet, None, (now + packet.expires_at) // 2, is_held_back=True)
         )
@@ -129,7 +130,7 @@ class Detours:
         held_back = self._custody.held_back
         if not held_back or now < self._release_at:
             return
-        interval_ns = self._router.pace.stretch(RELEASE_NS)
+        interval_ns = self._cluster.pace.stretch(RELEASE_NS)
         self._release_at = now + interval_ns
         for queue in list(held_back.values()):
             known = self._paths_to(self._custody.packets[queue.head()].packet, now)
@@ -175,7 +176,7 @@ class Detours:
                 self._add(known, path)
             if not known.paths:
                 break
-        known.review_at = now + self._router.pace.stretch(REVIEW_NS if known.paths else SEARCH_NS)
+        known.review_at = now + self._cluster.pace.stretch(REVIEW_NS if known.paths else SEARCH_NS)
         return known
 
     @staticmethod
@@ -188,7 +189,7 @@ class Detours:
         if not self._waits_ns(known.paths[0], packet, now):
             return known.paths[0]
         lifetime_ns = packet.expires_at - packet.sent_at
-        room_ns = min(self._router.pace.stretch(ROOM_NS), lifetime_ns // 8)
+        room_ns = min(self._cluster.pace.stretch(ROOM_NS), lifetime_ns // 8)
         best = None
         best_ns = math.inf
         has_idle_path = False
@@ -202,7 +203,7 @@ class Detours:
                 best = path
                 best_ns = path.delay_ns + wait_ns
         if not has_idle_path and now >= known.search_at:
-            known.search_at = now + self._router.pace.stretch(SEARCH_NS)
+            known.search_at = now + self._cluster.pace.stretch(SEARCH_NS)
             self._search(known, packet, now)
         return best
 

@@ -49,12 +49,13 @@ class Encryption:
         self, router: Router, authenticator: Authenticator, cipher: Cipher | None = None
     ) -> None:
         self._router = router
+        self._cluster = router.cluster
         self._authenticator = authenticator
         self._cipher = cipher
 
     def choose(self, packet: Packet) -> Protection:
         """Decide how to protect a packet that this node is about to send."""
-        member = self._router.directory.members.get(packet.destination)
+        member = self._cluster.directory.members.get(packet.destination)
         if self._cipher is None or (member and not can_decrypt(member.presence.features)):
             return Protection.REFUSED if self.refuses(packet) else Protection.PLAIN
         if member is not None:
@@ -62,7 +63,7 @@ class Encryption:
         if is_public(packet.port, packet.payload):
             return Protection.PLAIN
         site = addressed_site(packet.destination)
-        is_site = site is not None and site == self._router.directory.site(packet.destination)
+        is_site = site is not None and site == self._cluster.directory.site(packet.destination)
         return Protection.NEEDS_NODE if is_site else Protection.ENCRYPTED_BLINDLY
 
     def seal(self, packet: Packet, protection: Protection) -> Packet | None:

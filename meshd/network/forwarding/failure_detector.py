@@ -9,8 +9,8 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from meshd.cluster.local_health import LocalHealth
 from meshd.network.forwarding.liveness import Liveness
-from meshd.routing.local_health import LocalHealth
 from protocols.types import SECOND, Duration, Instant, LinkId
 
 HEARTBEAT_NS = SECOND

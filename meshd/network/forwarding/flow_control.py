@@ -6,12 +6,12 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
+from meshd.cluster.tolerances import TRANSFER
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Custody, CustodyStore
 from meshd.network.forwarding.fair_queue import Flow, is_datagram
 from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
 from meshd.routing.router import NextHop, Router
-from meshd.routing.tolerances import TRANSFER
 from protocols.forward import Packet
 from protocols.priority import Priority
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -51,6 +51,7 @@ class FlowControl:
 
     def __init__(self, router: Router, custody: CustodyStore) -> None:
         self._router = router
+        self._cluster = router.cluster
         self._custody = custody
 
     def offer(self, custody: Custody, hop: NextHop, now: Instant) -> LaneVerdict:
@@ -136,11 +137,11 @@ class FlowControl:
         """
         packet = custody.packet
         tries = custody.tries + 1 if custody.sent_to == node else 1
-        pace = self._router.local_health.pace
+        pace = self._cluster.local_health.pace
         wake_at = due_at + pace.stretch(ACK_MARGIN_NS) * tries
         patience_ns = LATENESS_FACTOR * link.late_ns * tries
         if due_at + patience_ns > wake_at:
-            patient_until = due_at + min(patience_ns, self._router.pace.stretch(PATIENCE_MAX_NS))
+            patient_until = due_at + min(patience_ns, self._cluster.pace.stretch(PATIENCE_MAX_NS))
             wake_at = max(wake_at, min(patient_until, expiry(packet)))
         if tries > 1:
             lane = link.lanes[packet.priority]
@@ -166,7 +167,7 @@ class FlowControl:
         """Learn from the round trip of a packet that has just left custody."""
         packet = custody.packet
         link = self._custody.link(node)
-        link.pace = self._router.local_health.pace  # A busy processor is not a thin link.
+        link.pace = self._cluster.local_health.pace  # A busy processor is not a thin link.
         late_ns = now - custody.due_at
         link.late_ns = max(late_ns, link.late_ns * 7 // 8)
         lane = link.lanes[packet.priority]
@@ -176,7 +177,7 @@ class FlowControl:
         if custody.tries == 1 and lane.may_learn(now - custody.sent_at):
             lane.on_answer(custody.sent_at, custody.ahead_bytes, frame_bytes(packet), now)
         if packet.priority is not Priority.BULK:
-            self._router.local_health.on_late_answer(late_ns)
+            self._cluster.local_health.on_late_answer(late_ns)
         elif custody.tries == 1:
             lane.on_crossed(custody.ahead_bytes + frame_bytes(packet), now - custody.sent_at)
 
@@ -220,7 +221,7 @@ class FlowControl:
         since = max(lane.answered[1], custody.sent_at) if others_ns else lane.answered[1]
         next_at = since + 2 * others_ns + round(frame_bytes(custody.packet) * lane.byte_ns)
         next_at += round(lane.repeated_bytes * byte_ns)
-        margin_ns = self._router.local_health.pace.stretch(ACK_MARGIN_NS)
+        margin_ns = self._cluster.local_health.pace.stretch(ACK_MARGIN_NS)
         return min(next_at + margin_ns, expiry(custody.packet))
 
 

@@ -78,6 +78,7 @@ class FullLinks:
     def __init__(self, me: NodeId, router: Router, custody: CustodyStore) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._custody = custody
         self._ids = PacketIds(me, PacketLabel.FULL_LINKS)
         self._notified: dict[tuple[NodeId, Priority, Flow], _Notified] = {}
@@ -90,7 +91,7 @@ class FullLinks:
         lane = self._custody.lane(node, packet.priority)
         if packet.priority is Priority.CONTROL or not lane.is_backlogged(now):
             return []
-        stretch = self._router.pace.stretch
+        stretch = self._cluster.pace.stretch
         if packet.source == self._me:
             self._full_until = max(self._full_until, now + stretch(REMEMBERED_NS))
             return []
@@ -126,7 +127,7 @@ class FullLinks:
         """Replace the simulated state of a far queue by what its relay has reported."""
         key = (self._router.address_of(relay), notice.peer), notice.priority, notice.kind
         empty_at = now + min(notice.wait_ns, FAR_WAIT_MAX_NS)
-        known_until = empty_at + self._router.pace.stretch(REMEMBERED_NS)
+        known_until = empty_at + self._cluster.pace.stretch(REMEMBERED_NS)
         self._far.pop(key, None)
         self._far[key] = _FarQueue(empty_at, notice.kilobyte_ns / 1_000, known_until)
         if len(self._far) > QUEUES_MAX:

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from meshd.cluster.node_index import pairs_of
 from meshd.core import Effect, Note
 from meshd.network.forwarding.custody import Custody, CustodyStore
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.orbits.contacts.plan import ContactPlan
-from meshd.routing.node_index import pairs_of
 from meshd.routing.own_rule import OwnRule, RoutingView, rule_of
 from meshd.routing.router import NextHop, Router, Routing
 from meshd.routing.rule_instance import HopReport
@@ -37,6 +37,7 @@ class LearningRouter:
     ) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._neighbours = neighbours
         self._custody = custody
         self.seed = seed
@@ -54,7 +55,7 @@ class LearningRouter:
         plan = self._router.ruled_plan
         if plan is None or plan.routing is None:
             return
-        here = self._router.directory.site(self._me)
+        here = self._cluster.directory.site(self._me)
         self.is_active = False
         with suppress(InputError):  # The router reports a file that does not load.
             self.is_active = here is not None and plan.routing.is_class
@@ -74,13 +75,13 @@ class LearningRouter:
 
     def applies_to(self, packet: Packet) -> bool:
         """Return whether the rule routes a packet. It knows only the sites of the plan."""
-        site = self._router.directory.site(packet.destination)
+        site = self._cluster.directory.site(packet.destination)
         return site is not None and not isinstance(packet, RoutedPacket)
 
     def has_loop_rescue(self, packet: Packet) -> bool:
         """Return False for a test packet if its rule, class or function, turns off the rescue."""
         plan = self._router.ruled_plan
-        here = self._router.directory.site(self._me)
+        here = self._cluster.directory.site(self._me)
         if plan is None or here is None or not (is_test_packet(packet) and self.applies_to(packet)):
             return True
         with suppress(InputError):  # A rule that does not load is reported when it is asked.
@@ -112,7 +113,7 @@ class LearningRouter:
 
     def accept(self, node: NodeId, packet: Packet, now: Instant) -> list[Effect]:
         """Acknowledge a neighbour's packet, with the value that the hook `reply` returns."""
-        site = self._router.directory.site
+        site = self._cluster.directory.site
         ends = site(node), site(packet.destination)
         value = None
         notes: list[Effect] = []
@@ -124,9 +125,9 @@ class LearningRouter:
         self, node: NodeId, custody: Custody, reply: bytes | None, now: Instant
     ) -> list[Effect]:
         """Tell the hook `on_hop` how long a hop took, without the acknowledgement's light time."""
-        router = self._router
-        neighbour = router.directory.site(node)
-        destination = router.directory.site(custody.packet.destination)
+        cluster = self._cluster
+        neighbour = cluster.directory.site(node)
+        destination = cluster.directory.site(custody.packet.destination)
         plan = self._plan
         if neighbour is None or destination is None:
             return []
@@ -141,7 +142,7 @@ class LearningRouter:
 
     def on_value(self, node: NodeId, value: bytes, now: Instant) -> list[Effect]:
         """Pass a neighbour's announcement to the hook `on_announcement`."""
-        site = self._router.directory.site(node)
+        site = self._cluster.directory.site(node)
         if site is None or not self.is_active:
             return []
         return self._call("on_announcement", now, site, value)[1]
@@ -153,7 +154,7 @@ class LearningRouter:
         self._schedule(now)
         effects: list[Effect] = []
         for site in self._view(now).neighbours(self._here):
-            node = self._router.directory.node_at(site)
+            node = self._cluster.directory.node_at(site)
             if node is None or self._neighbours.ready_link(node) is None:
                 continue
             if self._takes_values(node):
@@ -163,10 +164,10 @@ class LearningRouter:
 
     def _schedule(self, now: Instant) -> None:
         if interval_ns := self._rule.instance(self._here).announce_ns:
-            self.announce_at = now + self._router.pace.stretch(interval_ns)
+            self.announce_at = now + self._cluster.pace.stretch(interval_ns)
 
     def _takes_values(self, node: NodeId) -> bool:
-        return self._router.directory.knows(node)
+        return self._cluster.directory.knows(node)
 
     def _call(self, hook: str, now: Instant, *given: object) -> tuple[bytes | None, list[Effect]]:
         """Call a hook, and return its value for a neighbour, with a note if the hook failed."""
@@ -186,5 +187,7 @@ class LearningRouter:
             overlay = overlay.with_dead(pairs_of(vertex, packet.dead))
         queued = self._custody.queued_bytes().items()
         load = {vertex[node]: size for node, size in queued if node in vertex}
-        seen = None if packet is None else view_of_packet(packet, router.directory.site, now)
+        seen = (
+            None if packet is None else view_of_packet(packet, router.cluster.directory.site, now)
+        )
         return RoutingView(self._plan, overlay, now, load, packet=seen)

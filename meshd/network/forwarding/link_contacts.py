@@ -29,6 +29,7 @@ class LinkContacts:
 
     def __init__(self, router: Router, passes: Passes, clocks: LinkClocks) -> None:
         self._router = router
+        self._cluster = router.cluster
         self._passes = passes
         self._clocks = clocks
         self._contact_ends: dict[LinkId, Instant] = {}
@@ -94,7 +95,7 @@ class LinkContacts:
         """
         if link.link in self._probed_at:
             return now < self._probe_due(link) and not self._planned(link.node, now)
-        if self._router.outages.is_closing(link.node, now) or self._clocks.defers_to_peer(link):
+        if self._cluster.outages.is_closing(link.node, now) or self._clocks.defers_to_peer(link):
             return True
         if (contact := self._router.contact(link.node, now)) is not None:
             if contact.begin > self._contact_ends.get(link.link, now):
@@ -112,7 +113,7 @@ class LinkContacts:
         It is if one contact has been open `since`, is not about to end, and is not a pass.
         """
         contact = self._router.contact(node, now)
-        if contact is None or contact.finish - now <= self._router.pace.stretch(EDGE_NS):
+        if contact is None or contact.finish - now <= self._cluster.pace.stretch(EDGE_NS):
             return False
         return contact.begin <= since and not self._passes.is_pass(node, now)
 
@@ -122,7 +123,7 @@ class LinkContacts:
         """Tell `Passes` which open contacts lack a link, and which ready links lack a contact."""
         sites = open_sites if self._router.own_contacts() else ()
         missing = []
-        for node in map(self._router.directory.node_at, sites):
+        for node in map(self._cluster.directory.node_at, sites):
             if node is not None and node not in ready and self._router.contact(node, now):
                 missing.append(node)
         extra = {}
@@ -133,7 +134,7 @@ class LinkContacts:
         return self._passes.review(missing, extra, now)
 
     def _probe_due(self, link: Neighbour) -> Instant:
-        return self._probed_at[link.link] + self._router.pace.stretch(EDGE_NS) + 2 * link.delay_ns
+        return self._probed_at[link.link] + self._cluster.pace.stretch(EDGE_NS) + 2 * link.delay_ns
 
     def _planned(self, node: NodeId, now: Instant) -> bool:
         return self._router.contact_end(node, now) is not None

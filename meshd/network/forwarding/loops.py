@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+from meshd.cluster.tolerances import PROMPT
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PROMPT
 from protocols.forward import Packet, RoutedPacket
 from protocols.types import SECOND, Instant, NodeId
 
@@ -38,7 +38,7 @@ def links_to_give_up(me: NodeId, router: Router, packet: Packet, now: Instant) -
     """
     taken = [(me, after.node) for hop, after in pairwise(packet.hops) if hop.node == me]
     links = tuple(link for link in taken if link not in packet.dead)
-    if len(taken) != 1 or router.ruled_plan or not router.clocks.differs_along(packet.hops):
+    if len(taken) != 1 or router.ruled_plan or not router.cluster.clocks.differs_along(packet.hops):
         return links
     size_bytes = len(packet.payload)
     best = router.next_hop(packet.destination, now, packet.dead, size_bytes)
@@ -62,5 +62,5 @@ def circling_until(me: NodeId, router: Router, packet: Packet) -> Instant:
     returns = [after and not before for before, after in pairwise(is_known)]
     if not returns[-1] or sum(returns) != RETURNS_MAX:
         return 0
-    until = packet.hops[-1].arrived_at + router.pace.stretch(LINK_NEWS_NS)
+    until = packet.hops[-1].arrived_at + router.cluster.pace.stretch(LINK_NEWS_NS)
     return until if until + LINK_NEWS_NS < expiry(packet) else 0

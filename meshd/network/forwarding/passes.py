@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS, PROMPT
 from meshd.core import Effect, PassMissed, Publish, StatementAccepted
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, SETUP_LIGHT_TIMES, light_allowance_ns
 from meshd.orbits.contacts.plan import Contact
 from meshd.routing.router import Router
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS, PROMPT
 from protocols.bounds import STANDING_MAX
 from protocols.record import PassDeviation, PassReport
 from protocols.tag import tag_of
@@ -56,6 +56,7 @@ class Passes:
     def __init__(self, me: NodeId, router: Router, tolerance_ns: Duration) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._tolerance_ns = tolerance_ns
         self._started_at: Instant | None = None
         self._is_pass: dict[NodeId, tuple[Instant, bool]] = {}
@@ -114,7 +115,7 @@ class Passes:
         There is none during a contact, or while an outage rules out the link.
         """
         contacts = self._router.contacts_with(node)
-        if contacts.open_at(now) or self._router.outages.excused_until(node, now):
+        if contacts.open_at(now) or self._cluster.outages.excused_until(node, now):
             return None
         begun = contacts.count_begun(now)
         before = contacts[begun - 1] if begun else None
@@ -188,7 +189,7 @@ class Passes:
             if contact.begin - self._tolerance_ns > until:
                 return
             is_near = now < contact.begin or 0 <= now - contact.finish < self._tolerance_ns
-            if is_near and (node := router.directory.node_at(contact.peer)) is not None:
+            if is_near and (node := router.cluster.directory.node_at(contact.peer)) is not None:
                 yield node, max(now, self._tolerated(contact)[0])
 
     def _delays_contact(self, node: NodeId, now: Instant) -> bool:
@@ -230,8 +231,8 @@ class Passes:
     def on_heard(self, node: NodeId, now: Instant) -> None:
         """Record a sign of life, with which a node has not missed its current pass."""
         self._unheard.pop(node, None)
-        if (site := self._router.directory.site(node)) is not None:
-            self._heard_at[self._router.geometry.names[site]] = now
+        if (site := self._cluster.directory.site(node)) is not None:
+            self._heard_at[self._cluster.geometry.names[site]] = now
 
     def next_deadline(self) -> Instant | None:
         return self._deadline
@@ -287,7 +288,7 @@ class Passes:
             The judgement of the previous pass, if that ended only a moment ago.
         """
         assert self._started_at is not None
-        heard_at = self._heard_at.get(self._router.directory.members[node].presence.site)
+        heard_at = self._heard_at.get(self._cluster.directory.members[node].presence.site)
         is_heard = heard_at is not None and heard_at >= begin - self._tolerance_ns
         if is_heard or finish - max(begin, self._started_at) < EVIDENCE_NS:
             return []
@@ -304,7 +305,7 @@ class Passes:
 
     def _grace_ns(self, node: NodeId, now: Instant) -> Duration:
         handshake_ns = SETUP_LIGHT_TIMES * self._light_ns(node, now)
-        return self._router.pace.stretch(LATE_NS) + handshake_ns
+        return self._cluster.pace.stretch(LATE_NS) + handshake_ns
 
     def _light_ns(self, node: NodeId, now: Instant) -> Duration:
         """Return the light time of the present or next contact with a node, or 0 if it has none."""

@@ -41,6 +41,7 @@ class PlannedGaps:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._record: JoinRecord | None = None
         self._is_stored = False
         self._has_had_link = False
@@ -48,7 +49,7 @@ class PlannedGaps:
     @property
     def site(self) -> str:
         """The name of this node's site, or "" if it has none. It is known before the plan is."""
-        member = self._router.directory.members.get(self._me)
+        member = self._cluster.directory.members.get(self._me)
         return member.presence.site if member else ""
 
     @property
@@ -69,7 +70,7 @@ class PlannedGaps:
             peers: The neighbours to which the node has, or has just had, a planned link.
         """
         self._has_had_link = True
-        members = self._router.directory.members
+        members = self._cluster.directory.members
         sites = frozenset(member.presence.site for member in members.values()) - {""}
         is_complete = len(sites) <= SITES_MAX and not self._reaches_gossip_limit(peers, now)
         record = JoinRecord(self.site, tuple(seeds), sites if is_complete else None)
@@ -85,7 +86,7 @@ class PlannedGaps:
 
         This serves a node without seeds, which stores no record.
         """
-        members = self._router.directory.members
+        members = self._cluster.directory.members
         sites = frozenset(members[node].presence.site for node in former if node in members)
         if self.site and sites - {""}:
             self._record = JoinRecord(self.site, (), sites)
@@ -103,9 +104,9 @@ class PlannedGaps:
             return False
         router = self._router
         occupied = self._record.occupied
-        names = router.geometry.names
+        names = router.cluster.geometry.names
         return not any(
-            occupied is None or router.directory.node_at(site) or names[site] in occupied
+            occupied is None or router.cluster.directory.node_at(site) or names[site] in occupied
             for site in router.planned_peers(now).sites
         )
 
@@ -116,7 +117,7 @@ class PlannedGaps:
         that it remembers may be outdated.
         """
         router = self._router
-        nodes = filter(None, map(router.directory.node_at, router.planned_peers(now).sites))
+        nodes = filter(None, map(router.cluster.directory.node_at, router.planned_peers(now).sites))
         passes = [router.awaits_pass(node, now) for node in nodes]
         return self._has_had_link and bool(passes) and all(passes)
 

@@ -45,9 +45,9 @@ class PresenceLookups:
     """Pings unknown destinations, and holds payloads for site addresses until those answer."""
 
     def __init__(self, me: NodeId, router: Router) -> None:
-        self._router = router
+        self._cluster = router.cluster
         self._ids = PacketIds(me, PacketLabel.PRESENCE_LOOKUPS)
-        self._patience_ns = router.pace.stretch(LOOKUP_LIFETIME_NS)
+        self._patience_ns = router.cluster.pace.stretch(LOOKUP_LIFETIME_NS)
         self._unknown: dict[NodeId, Instant] = {}
         """The time at which each unknown node is looked up, in ascending order."""
         self._sites: dict[NodeId, _SiteLookup] = {}
@@ -63,14 +63,16 @@ class PresenceLookups:
     def expect(self, node: NodeId, now: Instant) -> None:
         """Look up a node soon, unless its presence has arrived by then."""
         if len(self._unknown) < UNKNOWN_NODES_MAX:
-            self._unknown.setdefault(node, now + self._router.pace.stretch(REPLY_WAIT_NS))
+            self._unknown.setdefault(node, now + self._cluster.pace.stretch(REPLY_WAIT_NS))
 
     def pings_due(self, now: Instant) -> list[PayloadOffered]:
         """Return a lookup of each expected node that is still unknown."""
         due = [node for node, at in self._unknown.items() if at <= now]
         for node in due:
             del self._unknown[node]
-        return [self._ping(node, now) for node in due if node not in self._router.directory.members]
+        return [
+            self._ping(node, now) for node in due if node not in self._cluster.directory.members
+        ]
 
     def _ping(self, address: NodeId, now: Instant) -> PayloadOffered:
         return PayloadOffered(self._ids.next(now), address, PING_PORT, b"", self._patience_ns)
@@ -93,7 +95,7 @@ class PresenceLookups:
         lookup.offers.append((now, offer))
         if now < lookup.repeat_at:
             return []
-        lookup.repeat_at = now + self._router.pace.stretch(REPLY_WAIT_NS)
+        lookup.repeat_at = now + self._cluster.pace.stretch(REPLY_WAIT_NS)
         return [self._ping(offer.destination, now)]
 
     def release(self, now: Instant) -> list[PayloadOffered]:
@@ -118,4 +120,4 @@ class PresenceLookups:
 
     def _node_at(self, address: NodeId) -> NodeId | None:
         site = addressed_site(address)
-        return None if site is None else self._router.directory.node_at(site)
+        return None if site is None else self._cluster.directory.node_at(site)

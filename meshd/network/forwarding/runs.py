@@ -26,6 +26,7 @@ class RunGate:
 
     def __init__(self, router: Router, neighbours: Neighbours, custody: CustodyStore) -> None:
         self._router = router
+        self._cluster = router.cluster
         self._neighbours = neighbours
         self._custody = custody
 
@@ -43,4 +44,4 @@ class RunGate:
         if planned_byte_ns := self._router.byte_times_ns(node, now)[0]:
             byte_ns = min(byte_ns, planned_byte_ns)
             allowed_ns = PLANNED_RUN_NS
-        return len(packet.payload) * byte_ns <= self._router.pace.stretch(allowed_ns)
+        return len(packet.payload) * byte_ns <= self._cluster.pace.stretch(allowed_ns)

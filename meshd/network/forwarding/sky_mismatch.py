@@ -39,6 +39,7 @@ class SkyMismatches:
 
     def __init__(self, router: Router, passes: Passes) -> None:
         self._router = router
+        self._cluster = router.cluster
         self._passes = passes
         self.plan_ids = router.plan_ids
         """The constellation digest and policy string of this node's plan, as sent in its hello."""
@@ -74,17 +75,17 @@ class SkyMismatches:
         router = self._router
         if not (self._differs(theirs) and router.is_booked_only):
             return False
-        if theirs.node not in router.directory.members:
-            return all(map(router.directory.node_at, router.planned_peers(now).sites))
+        if theirs.node not in router.cluster.directory.members:
+            return all(map(router.cluster.directory.node_at, router.planned_peers(now).sites))
         is_booked = router.contact(theirs.node, now) or self._passes.margin(theirs.node, now)
         return self._needs_booking(theirs.node) and not is_booked
 
     def _needs_booking(self, node: NodeId) -> bool:
         """Return whether a known node may link to this one only during booked passes."""
         router = self._router
-        if not router.is_booked_only or node not in router.directory.members:
+        if not router.is_booked_only or node not in router.cluster.directory.members:
             return False
-        return not router.geometry.is_ground(router.directory.site(node))
+        return not router.cluster.geometry.is_ground(router.cluster.directory.site(node))
 
     def classify(self, link: Neighbour, theirs: Hello, now: Instant) -> Neighbour:
         """Return a link as standing, planned or unforeseen, given the peer's latest answer."""
@@ -92,7 +93,7 @@ class SkyMismatches:
         if link.standing or not self._differs(theirs):
             return replace(link, is_unforeseen=False)
         if theirs.pass_left_ns is None and not link.ready:
-            return replace(link, standing=link.node not in self._router.directory.members)
+            return replace(link, standing=link.node not in self._cluster.directory.members)
         self._views[link.link] = _PeerView(theirs, now + (theirs.pass_left_ns or 0))
         return self._judged(link, now)
 

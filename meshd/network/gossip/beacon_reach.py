@@ -101,7 +101,7 @@ def has_horizon(router: Router) -> bool:
 
     A fleet without lasers limits its beacons by split horizon instead.
     """
-    return load_hops(len(router.directory.members)) < BEACON_HOPS and router.has_lasers
+    return load_hops(len(router.cluster.directory.members)) < BEACON_HOPS and router.has_lasers
 
 
 def relay_wait_ns(beacon: Beacon, now: Instant) -> Duration:

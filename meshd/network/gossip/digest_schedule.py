@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from random import Random
 
+from meshd.cluster.local_health import LocalHealth
 from meshd.network.gossip.peer import ADDED_NS, GossipPeer
 from meshd.network.gossip.table import StatementTable
-from meshd.routing.local_health import LocalHealth
 from protocols.types import MILLISECOND, MINUTE, SECOND, Instant, NodeId
 
 ANTI_ENTROPY_NS = 10 * SECOND

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 import protocols
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import (
     CloseLink,
     Effect,
@@ -57,7 +58,6 @@ from meshd.network.gossip.statement_signals import (
 )
 from meshd.network.gossip.table import StatementTable
 from meshd.network.gossip.want_list import WantList
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation

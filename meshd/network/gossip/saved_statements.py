@@ -17,13 +17,13 @@ from collections.abc import Iterable
 
 import msgspec
 
+from meshd.cluster.steady_clock import SteadyClock
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry, decode_entry
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.trust.revoked_certificates import RevokedSerial, entries_of, list_of
 from meshd.core.trust.revoked_tokens import RevokedTokens
-from meshd.routing.steady_clock import SteadyClock
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.outage import OutageSchedule
 from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport, kind_of

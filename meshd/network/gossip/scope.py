@@ -71,7 +71,7 @@ def scope_of(router: Router) -> GossipScope:
             relays_beacon=partial(_relays_beacon, router), has_horizon=partial(has_horizon, router)
         )
     kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule, HealthReport)
-    ttl_ns = router.pace.stretch(NEIGHBOURHOOD_TTL_NS)
+    ttl_ns = router.cluster.pace.stretch(NEIGHBOURHOOD_TTL_NS)
     return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)
 
 
@@ -84,6 +84,6 @@ def _relays_beacon(router: Router, author: NodeId, peer: NodeId, is_near: bool) 
     """
     if router.has_lasers:
         return True
-    is_ground = router.geometry.is_ground
-    site_of = router.directory.site
+    is_ground = router.cluster.geometry.is_ground
+    site_of = router.cluster.directory.site
     return is_near and is_ground(site_of(peer)) and not is_ground(site_of(author))

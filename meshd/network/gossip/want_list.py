@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from meshd.routing.local_health import LocalHealth
+from meshd.cluster.local_health import LocalHealth
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
 WANTED_MAX = 65_536

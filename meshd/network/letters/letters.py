@@ -39,8 +39,8 @@ class Letters:
     def __init__(self, me: NodeId, router: Router, seed: int = 0) -> None:
         rng = Random(seed)
         self.outbox = LetterOutbox(me, router, rng)
-        self.mailbox = Mailbox(router.steady)
-        self._clocks = router.clocks
+        self.mailbox = Mailbox(router.cluster.steady)
+        self._clocks = router.cluster.clocks
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""
         self._receipts = ReceiptSender(me, router, rng)

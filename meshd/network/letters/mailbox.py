@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 import msgspec
 
+from meshd.cluster.clocks import CORRECTION_MAX_NS
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Effect, LetterArrived, Persist
 from meshd.core.rows import RowKind, RowPolicy, decode_count, decode_time, packed
 from meshd.network.letters.quotas import LetterQuotas
-from meshd.routing.clocks import CORRECTION_MAX_NS
-from meshd.routing.steady_clock import SteadyClock
 from protocols.bounds import NANOSECONDS_MAX, Count
 from protocols.letter import LETTER_LIFETIME_S, STREAM_PASSED, DiskEpoch, Letter
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId

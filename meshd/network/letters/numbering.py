@@ -13,9 +13,9 @@ from random import Random
 
 from msgspec import json
 
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Effect, Persist
 from meshd.core.rows import RowKind, RowPolicy, decode_count
-from meshd.routing.steady_clock import SteadyClock
 from protocols.letter import DISK_EPOCH_LIMIT, DiskEpoch
 from protocols.types import MILLISECOND, Instant
 

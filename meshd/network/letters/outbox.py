@@ -11,6 +11,7 @@ import msgspec
 
 import protocols
 from meshd.base.waits import Backoff
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER, UNROUTED_RETRY_NS
 from meshd.core import (
     Effect,
     LetterKept,
@@ -27,7 +28,6 @@ from meshd.network.letters.quotas import LetterQuotas
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import PACKET_OVERHEAD_BYTES, THIN_BPS, RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER, UNROUTED_RETRY_NS
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
@@ -147,7 +147,8 @@ class LetterOutbox:
     def __init__(self, me: NodeId, router: Router, rng: Random) -> None:
         self._me = me
         self._router = router
-        self._pace = router.pace
+        self._cluster = router.cluster
+        self._pace = router.cluster.pace
         self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, PacketLabel.LETTERS, rng.getrandbits(PACKET_NONCE_BITS))
         self._sending: dict[PacketId, LetterInTransit] = {}
@@ -159,7 +160,7 @@ class LetterOutbox:
         self._settled: OrderedDict[PacketId, str] = OrderedDict()
         self._letter_of_packet: dict[PacketId, PacketId] = {}
         """Map from the id of each packet in flight to the id of the letter that it carries."""
-        self._numbering = StreamNumbering(router.steady, rng)
+        self._numbering = StreamNumbering(router.cluster.steady, rng)
 
     @property
     def count(self) -> int:
@@ -186,11 +187,11 @@ class LetterOutbox:
 
     def expires_at(self, posted: PostedLetter) -> Instant:
         """Return the date from which receivers refuse a letter, corrected for a wrong clock."""
-        return self._router.steady.redated(posted.letter.expires_at, posted.ahead_ns)
+        return self._cluster.steady.redated(posted.letter.expires_at, posted.ahead_ns)
 
     def _ends_at(self, posted: PostedLetter) -> Instant:
         """Return the mission time at which a letter's lifetime is over by the steady clock."""
-        return self._router.steady.mission_time(posted.letter.expires_at - posted.ahead_ns)
+        return self._cluster.steady.mission_time(posted.letter.expires_at - posted.ahead_ns)
 
     def next_deadline(self) -> Instant | None:
         return min((sending.wake_at for sending in self._sending.values()), default=None)
@@ -223,7 +224,7 @@ class LetterOutbox:
             rows += numbering.advance(now)
             letter = msgspec.structs.replace(letter, number=numbering.count, epoch=numbering.epoch)
         posted = PostedLetter(
-            event.destination, letter, self._router.steady.ahead_ns, event.is_urgent
+            event.destination, letter, self._cluster.steady.ahead_ns, event.is_urgent
         )
         rows.append(Persist(LETTER_ROW.prefix + letter.id, msgspec.msgpack.encode(posted)))
         self._sending[letter.id] = LetterInTransit(posted, None, now)
@@ -240,7 +241,7 @@ class LetterOutbox:
         if event.letter in self._sending:
             return "duplicate-id"
         may_repeat = event.stream and self._numbering.may_repeat(now)
-        if may_repeat and self._router.directory.is_too_old(event.destination):
+        if may_repeat and self._cluster.directory.is_too_old(event.destination):
             return "stream-unsafe"
         if event.is_urgent and not self._has_urgent_room(event.destination, now):
             return "urgent-full"

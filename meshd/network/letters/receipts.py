@@ -11,10 +11,10 @@ from random import Random
 from typing import NamedTuple
 
 import protocols
+from meshd.cluster.tolerances import TRANSFER
 from meshd.core import Effect, PayloadLost, PayloadOffered
 from meshd.network.letters.outbox import LETTER_PORT, PACKET_NONCE_BITS, ROUTING_CODES
 from meshd.routing.router import Router
-from meshd.routing.tolerances import TRANSFER
 from protocols.forward import PacketIds
 from protocols.letter import Receipt
 from protocols.packet_labels import PacketLabel
@@ -45,6 +45,7 @@ class ReceiptSender:
     def __init__(self, me: NodeId, router: Router, rng: Random) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._ids = PacketIds(me, PacketLabel.RECEIPTS, rng.getrandbits(PACKET_NONCE_BITS))
         self._sent: OrderedDict[PacketId, _Delivery] = OrderedDict()
         """The delivery that each recent packet confirms."""
@@ -65,7 +66,7 @@ class ReceiptSender:
             if len(self._sent) > RECEIPTS_MAX:
                 self._sent.popitem(last=False)
         payload = protocols.LETTER.encode(Receipt(letter, code))
-        lifetime_ns = self._router.pace.stretch(RECEIPT_LIFETIME_NS)
+        lifetime_ns = self._cluster.pace.stretch(RECEIPT_LIFETIME_NS)
         priority = Priority.CONTROL if is_urgent else Priority.INTERACTIVE
         return PayloadOffered(packet, sender, LETTER_PORT, payload, lifetime_ns, priority=priority)
 

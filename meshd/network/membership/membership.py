@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
 from meshd.base.waits import Backoff
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import (
     Effect,
     Event,
@@ -41,7 +42,6 @@ from meshd.network.bursts import ReviewThrottle
 from meshd.network.membership.sky_switch import SkySwitch
 from meshd.network.membership.suspicions import SUSPICIONS_TTL_NS, Suspicions, report_of
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PROMPT
 from protocols.bounds import SUSPICIONS_MAX
 from protocols.record import LinkState, Presence, Suspicion, SuspicionReport
 from protocols.tag import tag_of
@@ -130,6 +130,7 @@ class Membership:
     def __init__(self, me: NodeId, router: Router, switch: SkySwitch | None = None) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._switch = switch
         self._epochs: dict[NodeId, Instant] = {}
         self._suspicions = Suspicions()
@@ -212,8 +213,8 @@ class Membership:
                 return self._wake(now)
             case StatementAccepted(author=author, body=LinkState(standing=standing)):
                 if author == self._me and event.issued_at < self._started_at:
-                    peers = self._router.directory.tagged(link.peer for link in standing)
-                    suspect_at = now + self._router.pace.stretch(RETURN_NS)
+                    peers = self._cluster.directory.tagged(link.peer for link in standing)
+                    suspect_at = now + self._cluster.pace.stretch(RETURN_NS)
                     self._expect(peers, suspect_at, restored=True)
                 is_deferred = self._verdict_throttle.defer(len(self._suspects()), now)
                 return [] if is_deferred else self._review_suspects(now)
@@ -237,7 +238,7 @@ class Membership:
             missing.suspect_at
             for node, missing in self._missing.items()
             if tag_of(node) not in self._own_suspicions
-            and node in self._router.directory.members
+            and node in self._cluster.directory.members
             and self._verdicts.get(node) != "left"
         ]
         return min(times, default=None)
@@ -263,7 +264,7 @@ class Membership:
     def _dismiss_report(self, author: NodeId, now: Instant) -> list[Effect]:
         """Discard the report of a node that is not trusted, since its suspects cannot refute it."""
         tags = self._suspicions.update(author, SuspicionReport(()), now)
-        suspects = self._router.directory.tagged(tags)
+        suspects = self._cluster.directory.tagged(tags)
         others = (node for node in suspects if node not in (self._me, author))
         return [effect for node in others for effect in self._review(node, now)]
 
@@ -286,8 +287,8 @@ class Membership:
         if lost.code == "disconnected":
             self._missing.pop(lost.node, None)  # A caller tells this only when it is dialled back.
         elif not lost.expected:
-            grace_ns = 0 if lost.code == "silent" else self._router.pace.stretch(MISSED_NS)
-            self._expect([lost.node], now + grace_ns * self._router.local_health.multiplier)
+            grace_ns = 0 if lost.code == "silent" else self._cluster.pace.stretch(MISSED_NS)
+            self._expect([lost.node], now + grace_ns * self._cluster.local_health.multiplier)
             if lost.node in self._missing and self._router.contact_end(lost.node, now) is not None:
                 self._missing[lost.node].planned = True
 
@@ -347,15 +348,15 @@ class Membership:
         for node, missing in self._missing.items():
             is_due = missing.suspect_at <= now and tag_of(node) not in self._own_suspicions
             if self._switch and is_due and missing.planned and not missing.passes:
-                peer_now = now - self._router.outages.ahead_ns(node)
+                peer_now = now - self._cluster.outages.ahead_ns(node)
                 if self._switch.is_late(now, peer_now):
-                    missing.suspect_at = now + self._router.pace.stretch(REVIEW_NS)
+                    missing.suspect_at = now + self._cluster.pace.stretch(REVIEW_NS)
 
     def _postpone_for_outages(self, now: Instant) -> set[NodeId]:
         """Postpone new suspicions that a planned outage explains, and return those nodes."""
         away = set()
         for node, missing in self._missing.items():
-            until = self._router.outages.excused_until(node, now)
+            until = self._cluster.outages.excused_until(node, now)
             if until and tag_of(node) not in self._own_suspicions:
                 missing.suspect_at = until
                 away.add(node)
@@ -366,7 +367,7 @@ class Membership:
 
         A node that is retired itself expects nobody.
         """
-        is_retired = self._router.outages.is_retired
+        is_retired = self._cluster.outages.is_retired
         for node, missing in list(self._missing.items()):
             has_refuted = missing.refutations > 0 and missing.planned
             is_over = has_refuted and self._router.contact_end(node, now) is None
@@ -382,9 +383,9 @@ class Membership:
         unknown.
         """
         member_epoch = self._epochs.get(node)
-        if member_epoch is not None or node not in self._router.directory.members:
+        if member_epoch is not None or node not in self._cluster.directory.members:
             return member_epoch
-        return self._router.directory.members[node].issued_at
+        return self._cluster.directory.members[node].issued_at
 
     # --- statements -------------------------------------------------------------------------------
 
@@ -418,7 +419,7 @@ class Membership:
         effects = self._publish_suspicions(now) if author == self._me else self._publish_soon(now)
         if tag_of(self._me) in tags:
             effects += self._refute(now)
-        for node in self._router.directory.tagged(tags):
+        for node in self._cluster.directory.tagged(tags):
             effects += self._review(node, now) if node != self._me else []
         return effects
 
@@ -429,7 +430,7 @@ class Membership:
         may be their only neighbour.
         """
         for suspicion in report.peers:
-            members = self._router.directory.tagged((suspicion.peer,))
+            members = self._cluster.directory.tagged((suspicion.peer,))
             nodes = [node for node in members if self._epoch(node) == suspicion.epoch]
             for node in [node for node in nodes if node not in self._missing]:
                 self._expect([node], now, restored=True)
@@ -483,7 +484,7 @@ class Membership:
         """Recompute the suspicions and verdicts that a change of planned outages can affect."""
         if not isinstance(event, OutagesChanged):
             return []
-        outages = self._router.outages
+        outages = self._cluster.outages
         others = sorted({*outages.schedules, *outages.departures, *self._retiring} - {self._me})
         self._retiring = set(outages.departures)
         reviews = [effect for node in others for effect in self._review(node, now)]
@@ -512,11 +513,11 @@ class Membership:
         suspecting = self.suspecting(node, now)
         accusers = self._accusers.pop(node, frozenset())
         self._awaited.discard(node)
-        if node in suspecting or self._router.outages.is_retired(node, now):
+        if node in suspecting or self._cluster.outages.is_retired(node, now):
             return "left"
         if not suspecting:
             return None
-        is_away = self._router.outages.is_away(node, now)
+        is_away = self._cluster.outages.is_away(node, now)
         if is_away and node not in self._verdicts:
             return None  # its accusers have not heard of the outage, or run an earlier release
         if accusers and accusers <= suspecting:
@@ -546,7 +547,7 @@ class Membership:
         """
         tag = tag_of(node)
         passes = self._suspicions.missed_passes(tag, self._epoch(node), now)
-        if len(passes) != 1 or node in self._router.outages.departures:
+        if len(passes) != 1 or node in self._cluster.outages.departures:
             return None
         ((accuser, count),) = passes.items()
         return self._suspicions.expiry(tag, accuser) if 0 < count < MISSED_PASSES_MAX else None
@@ -571,8 +572,8 @@ class Membership:
 
     def _is_beyond_plan(self, node: NodeId) -> bool:
         """Return whether a node is at a site that this node's plan lacks, and so has no route."""
-        member = self._router.directory.members.get(node)
-        geometry = self._router.geometry
+        member = self._cluster.directory.members.get(node)
+        geometry = self._cluster.geometry
         if member is None or not member.presence.site or not geometry.names:
             return False
         return geometry.site_of(member.presence.site) is None
@@ -595,7 +596,7 @@ class Membership:
         antenna has only one witness at a time, which is believed unless this node is itself alone.
         """
         router = self._router
-        if self._links and router.geometry.is_ground(router.directory.site(node)):
+        if self._links and router.cluster.geometry.is_ground(router.cluster.directory.site(node)):
             return False
         return router.gossip_route(node, now) is not None
 

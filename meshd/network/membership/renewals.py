@@ -178,7 +178,7 @@ class CertificateRenewals:
             return [Note(error.code, {"message": error.message})]
         certificate = decode_certificate(sealed)
         node = certificate.node
-        name = self._router.directory.name_of(node)
+        name = self._router.cluster.directory.name_of(node)
         if name == node and node in self.held:
             name = self.held[node].row.name
         held = HeldRenewal(RenewalRow(sealed, name), certificate)
@@ -219,7 +219,7 @@ class CertificateRenewals:
             self.retries.remove(node)
             held.code = ""
         elif node not in self.retries:  # Its next presence may already show the renewal.
-            self.retries.add(node, now + self._router.pace.stretch(RETRY_BACKOFF.first_ns))
+            self.retries.add(node, now + self._router.cluster.pace.stretch(RETRY_BACKOFF.first_ns))
         if held.row.is_delivered == is_delivered:
             return []
         held.row = replace(held.row, is_delivered=is_delivered)
@@ -244,13 +244,16 @@ class CertificateRenewals:
     def _locate(self, certificate: Certificate) -> list[Effect]:
         """Tell a lattice's router the site of a far node, for which the certificate vouches."""
         router = self._router
-        if router.gossip_hops is None or router.directory.site(certificate.node) is not None:
+        if (
+            router.gossip_hops is None
+            or router.cluster.directory.site(certificate.node) is not None
+        ):
             return []
-        site = router.geometry.site_of(certificate.site)
+        site = router.cluster.geometry.site_of(certificate.site)
         return [] if site is None else [NodeLocated(certificate.node, site)]
 
     def _expired(self, now: Instant) -> list[NodeId]:
-        steady = self._router.steady.earliest(now)
+        steady = self._router.cluster.steady.earliest(now)
         return [node for node, held in self.held.items() if held.certificate.not_after <= steady]
 
     def _forget_expired(self, now: Instant) -> list[Effect]:
@@ -315,7 +318,7 @@ class CertificateRenewals:
         self._barrier = None
         self._trust.use_certificate(sealed)
         effects: list[Effect] = [Note("certificate-renewed", {"node": self._me})]
-        outages = self._router.outages
+        outages = self._router.cluster.outages
         if outages.pending(self._me, now):  # Release 0.4.0 checks the schedule's own certificate.
             schedule = replace(outages.schedules[self._me], certificate=sealed)
             effects.append(Publish(schedule, SCHEDULE_TTL_NS))

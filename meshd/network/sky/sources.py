@@ -54,6 +54,7 @@ class Holders:
     def __init__(self, me: NodeId, router: Router, is_neighbour: Callable[[NodeId], bool]) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._is_neighbour = is_neighbour
         self._rates = RouteRates(me, router)
         self.reports: dict[NodeId, SkyHoldings] = {}
@@ -74,7 +75,7 @@ class Holders:
         A publisher may lack blobs that it has listed before, as after the loss of its store. While
         nobody holds its manifest, it gets those from the holders of the author's earlier ones.
         """
-        is_gone = self._router.directory.is_gone
+        is_gone = self._cluster.directory.is_gone
         held = {n: self._held_by(n, wanted.author) for n in self.reports if not is_gone(n)}
         exact = [node for node, each in held.items() if each and each.mark == wanted.mark]
         return exact or [node for node, each in held.items() if each and is_publisher]
@@ -155,12 +156,12 @@ class Holders:
     def _patience_ns(self, holder: NodeId, size: int, now: Instant) -> Duration:
         rate_bps = self._rates.from_bps(holder, now)
         sending_ns = transmission_ns(size, rate_bps) if rate_bps < THIN_BPS else 0
-        return self._router.pace.stretch(RELAY_PATIENCE_NS) + THIN_PATIENCE * sending_ns
+        return self._cluster.pace.stretch(RELAY_PATIENCE_NS) + THIN_PATIENCE * sending_ns
 
     def _will_fetch(self, node: NodeId, download: SkyDownload) -> bool:
         """Return whether a node can be expected to become a source for this one."""
         is_failing = download.failures[node] or self.reports.get(node, NOTHING_HELD).is_stalled
-        return self._router.directory.knows(node) and not is_failing
+        return self._cluster.directory.knows(node) and not is_failing
 
     def _comes_by_laser(self, holders: list[NodeId], since: Instant, now: Instant) -> bool:
         """Return whether a satellite in reach of lasers holds the blobs, or began to fetch first.
@@ -176,11 +177,11 @@ class Holders:
             if (report.uplink_since, node) < (since, self._me)
         ]
         for node in (*earlier, *([self._nearest(holders, now)] if holders else [])):
-            is_suspect = node in self._router.directory.suspects
+            is_suspect = node in self._cluster.directory.suspects
             route = None if is_suspect else self._router.predict(node, self._me, now)
             if route and not route.wait_ns and all(map(self._is_satellite, route.path)):
                 return True
         return False
 
     def _is_satellite(self, node: NodeId) -> bool:
-        return self._router.geometry.is_satellite(self._router.directory.site(node))
+        return self._cluster.geometry.is_satellite(self._cluster.directory.site(node))

@@ -91,6 +91,7 @@ class SkyVersions:
     ) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._trust = trust
         self._blobs = blobs
         self._pins = blobs.pins
@@ -132,7 +133,7 @@ class SkyVersions:
         report nothing. Members that are gone are left out.
         """
         wanted = self._wanted()
-        directory = self._router.directory
+        directory = self._cluster.directory
         nodes = sorted(directory.members) if wanted else []
         found = (self._lag_of(node, wanted, now) for node in nodes if not directory.is_gone(node))
         return tuple(each for each in found if each is not None)

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 from msgspec.structs import replace
 
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Persist
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.trust.trust import Trust
 from meshd.node.health.own_problems import clipped, date_of
-from meshd.routing.steady_clock import SteadyClock
 from protocols.certificate import Certificate
 from protocols.health import HEALTH_TTL_NS, HealthReport, ReportedProblem
 from protocols.types import HOUR, Instant, NodeId

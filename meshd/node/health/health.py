@@ -113,15 +113,15 @@ class Health(DeadlineReporter):
         store_bytes: int,
         residents: ResidentMember,
     ) -> None:
-        self._me = router.directory.me
-        self._router = router
+        self._me = router.cluster.directory.me
+        self._cluster = router.cluster
         self._trust = trust
         self._pins = pins
         self._member = member
         self._residents = residents
         self._store_bytes = store_bytes
-        self._own = OwnProblems(router.steady)
-        self._others = Dossiers(self._me, router.steady, trust, self._listed_name)
+        self._own = OwnProblems(router.cluster.steady)
+        self._others = Dossiers(self._me, router.cluster.steady, trust, self._listed_name)
         self._reporter = Reporter(self._me, router, gossip)
         self._links: set[NodeId] = set()
         self._room_problems: list[tuple[str, str]] = []
@@ -178,11 +178,11 @@ class Health(DeadlineReporter):
         return len(self._others)
 
     def _listed_name(self, node: NodeId) -> str:
-        member = self._router.directory.members.get(node)
+        member = self._cluster.directory.members.get(node)
         return member.presence.name if member else ""
 
     def _is_satellite(self, node: NodeId) -> bool:
-        return self._router.geometry.is_satellite(self._router.directory.site(node))
+        return self._cluster.geometry.is_satellite(self._cluster.directory.site(node))
 
     # --- events -----------------------------------------------------------------------------------
 
@@ -276,7 +276,7 @@ class Health(DeadlineReporter):
         is_first = not self._links
         if is_new:
             self._links.add(node)
-        error = self._router.clocks.errors.get(node)
+        error = self._cluster.clocks.errors.get(node)
         is_news = self._compare_clocks(node, error.ahead_ns if error else 0, now)
         if is_new and (self._own or self._others or self._own.may_be_shown_for_ns(now)):
             self._on_new_link(node, now, is_first=is_first)
@@ -284,9 +284,9 @@ class Health(DeadlineReporter):
 
     def _drop_unfounded_doubt(self, now: Instant) -> bool:
         """Stop doubting the clock of a node on the ground once no neighbour disagrees with it."""
-        router = self._router
-        is_founded = self._is_satellite(self._me) or router.steady.unconfirmed_ns != 0
-        if is_founded or not self._links.isdisjoint(router.clocks.errors):
+        cluster = self._cluster
+        is_founded = self._is_satellite(self._me) or cluster.steady.unconfirmed_ns != 0
+        if is_founded or not self._links.isdisjoint(cluster.clocks.errors):
             return False
         return self._own.set("clock", [], now)
 
@@ -310,8 +310,8 @@ class Health(DeadlineReporter):
             return (peer in self._others and self._others.unsee(peer, CLOCK_WRONG)) or is_news
         in_orbit = self._is_satellite(self._me)
         is_alike = in_orbit == self._is_satellite(peer)
-        is_backed = bool(self._links - {peer, *self._router.clocks.errors})
-        has_jumped = self._router.steady.unconfirmed_ns != 0
+        is_backed = bool(self._links - {peer, *self._cluster.clocks.errors})
+        has_jumped = self._cluster.steady.unconfirmed_ns != 0
         is_doubted = has_jumped or (not is_backed if is_alike else in_orbit)
         if is_doubted and (in_orbit or has_jumped or peer in self._links):
             detail = _describe_offset(ahead_ns, self.name_of(peer))
@@ -327,7 +327,7 @@ class Health(DeadlineReporter):
         if self._trust.is_revoked(node):
             return
         witness = None if node == self._me else self._me
-        member = self._router.directory.members.get(node)
+        member = self._cluster.directory.members.get(node)
         seen_at = min(now, member.issued_at) if member and witness else now
         end = format_time(certificate.not_after)
         if now >= certificate.not_after:
@@ -393,7 +393,7 @@ class Health(DeadlineReporter):
 
         A report that the correction would move further from the present was made before the jump.
         """
-        error = self._router.clocks.errors.get(node)
+        error = self._cluster.clocks.errors.get(node)
         if error is not None and node in self._links:
             by_ns = error.ahead_ns
             if abs(issued_at + by_ns - now) < abs(issued_at - now):

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Persist
 from meshd.core.rows import RowKind, RowPolicy, packed
-from meshd.routing.steady_clock import SteadyClock
 from protocols.bounds import NANOSECONDS_MAX, Code, Count
 from protocols.health import DETAIL_BYTES_MAX, HEALTH_TTL_NS, ReportedProblem
 from protocols.types import HOUR, MINUTE, Instant

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Protocol
 
+from meshd.cluster.cluster import Cluster
 from meshd.core.requests import HEALTHY_HOST, NODE_OWNER, HostFacts, RequestCaller
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.blobs import Blobs
@@ -56,6 +57,7 @@ class AskedNode(Protocol):
     """The parts of a `Node` that requests read. They change it only through events."""
 
     router: Router
+    cluster: Cluster
     trust: Trust
     membership: Membership
     neighbours: Neighbours
@@ -126,4 +128,4 @@ class CallContext:
 
     @property
     def names(self) -> _Names:
-        return self.node.router.directory
+        return self.node.cluster.directory

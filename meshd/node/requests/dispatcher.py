@@ -178,7 +178,7 @@ class RequestDispatcher(DeadlineReporter):
                 return effects
 
     def _begin_wait(self, key: int, wait: WaitUntil | WaitForAcceptance, now: Instant) -> None:
-        within_ns = self._node.router.pace.stretch(math.ceil(wait.within_s * SECOND))
+        within_ns = self._node.cluster.pace.stretch(math.ceil(wait.within_s * SECOND))
         self._deadlines[key] = now + max(within_ns, 1)
         if isinstance(wait, WaitUntil):
             self._conditions[key] = wait.holds

@@ -23,7 +23,7 @@ and the handover of model replicas.
 def start(context: RequestContext, request: StartDrain) -> Procedure[RequestResult]:
     """Stop accepting work, wait for the current work, and hand back what has not finished."""
     node = context.node
-    pace = node.router.pace
+    pace = node.cluster.pace
     within_ns = request.within_ns
     if within_ns is None:
         within_ns = pace.stretch(round(DRAIN_S * SECOND))

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from meshd.base.distribution import RUNTIME_PACKAGES
 from meshd.base.names import some_names
+from meshd.cluster.directory import RUNS_TOO_OLD_RELEASE
 from meshd.node.requests.beside import node_for_command
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_following import with_predecessor
@@ -28,7 +29,6 @@ from meshd.node.requests.job_sizes import (
     size_warnings,
 )
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.directory import RUNS_TOO_OLD_RELEASE
 from meshd.scheduler.jobs.coordinator.split import SPLIT_BYTES_MAX
 from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
@@ -205,7 +205,7 @@ def _candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
     beacons = _usable_beacons(context, spec)
     _check_network(context, spec, beacons)
     relay = context.me if context.node.config.is_relay else None
-    is_too_old = context.node.router.directory.is_too_old
+    is_too_old = context.node.cluster.directory.is_too_old
     has_workers = any(
         each.slots and each.kinds
         for node, each in beacons.items()
@@ -241,7 +241,7 @@ def absence_warnings(context: RequestContext, spec: JobSpec, nodes: list[NodeId]
     """Return a warning if all of the `nodes` that may run some work are gone."""
     if context.node.roll_calls and not spec.placement.nodes:
         return []  # A lattice has further nodes beyond the neighbourhood.
-    if not nodes or not all(map(context.node.router.directory.is_gone, nodes)):
+    if not nodes or not all(map(context.node.cluster.directory.is_gone, nodes)):
         return []
     names = some_names(sorted(map(context.names.name_of, nodes)))
     return [f"it waits for a node to return, because all that may run it are gone: {names}"]
@@ -249,7 +249,7 @@ def absence_warnings(context: RequestContext, spec: JobSpec, nodes: list[NodeId]
 
 def _check_named_nodes(context: RequestContext, spec: JobSpec) -> None:
     """Raise "no-candidates" if a job's sink, or a node that it names, is too old to get work."""
-    directory = context.node.router.directory
+    directory = context.node.cluster.directory
     if spec.sink is not None and directory.is_too_old(spec.sink):
         message = f"the sink {context.names.name_of(spec.sink)} {RUNS_TOO_OLD_RELEASE}"
         raise MeshError("no-candidates", f"{message}; upgrade it, or choose another sink")
@@ -313,7 +313,9 @@ def _allowed_nodes(
     router = context.node.router
     refused = PlacementConstraints(router).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
-    closed = (n for n in refused if router.directory.is_too_old(n) or refuses_our_work(router, n))
+    closed = (
+        n for n in refused if router.cluster.directory.is_too_old(n) or refuses_our_work(router, n)
+    )
     needs_change = not context.node.roll_calls and any(beacons[node].slots for node in closed)
     is_short = len(able_nodes) < copies
     if len(refused) == len(nodes) or (is_short and (features_of(spec) or needs_change)):
@@ -337,7 +339,7 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
     A node that is drained, out of contact or short of power counts, since the job can wait for it.
     """
     router = context.node.router
-    members = router.directory.members
+    members = router.cluster.directory.members
     refusal = PlacementConstraints(router).permanent_check(spec, work)
     copies = rule_of(spec.verify).copies
     able = 0
@@ -358,7 +360,7 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
 
 def lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
     """Say which setting keeps a node from running a kind of work for this node, or return ""."""
-    member = context.node.router.directory.members.get(node)
+    member = context.node.cluster.directory.members.get(node)
     idle = context.node.scheduler.loads.idle_beacon(node)
     if member is None or idle is None or DRAINED in member.presence.features:
         return ""
@@ -380,7 +382,7 @@ def _check_python(context: RequestContext, spec: JobSpec, beacons: dict[NodeId, 
     """Raise "no-candidates", with the versions on offer, if no node has a job's Python."""
     if not spec.python:
         return
-    members = context.node.router.directory.members
+    members = context.node.cluster.directory.members
     able = (node for node, beacon in beacons.items() if offers_kind(beacon, "command"))
     offered = pythons_in(
         name for node in able if node in members for name in members[node].presence.features
@@ -425,7 +427,7 @@ def common_accelerator(context: RequestContext, spec: JobSpec, nodes: list[NodeI
 
     The fallback is the CPU.
     """
-    members = context.node.router.directory.members
+    members = context.node.cluster.directory.members
     copies = rule_of(spec.verify).copies
     counts = Counter(
         name for node in nodes for name in accelerators_in(members[node].presence.features)
@@ -450,16 +452,18 @@ def _guardian_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
     features = guardian_features(spec)
     if not features:
         return []
-    able = sum(not missing_features(router, node, features) for node in router.directory.members)
-    wanted = min(spec.guardians or 3, len(router.directory.members))
+    able = sum(
+        not missing_features(router, node, features) for node in router.cluster.directory.members
+    )
+    wanted = min(spec.guardians or 3, len(router.cluster.directory.members))
     if able >= wanted:
         return []
     keys = ", ".join(repr(name.removeprefix("job.")) for name in sorted(features))
-    known = len(router.directory.members)
+    known = len(router.cluster.directory.members)
     return [
         f"only {able} of the {known} nodes run a release that supports {keys}: the "
         f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others "
-        f"({outdated_names(context, spec, router.directory.members)})"
+        f"({outdated_names(context, spec, router.cluster.directory.members)})"
     ]
 
 
@@ -470,7 +474,7 @@ def retirement_warnings(context: RequestContext, risk: str, until: Instant | Non
         risk: A clause that says what is then lost.
         until: The deadline of what is started, or None if it has none.
     """
-    departure = context.node.router.outages.departures.get(context.me)
+    departure = context.node.cluster.outages.departures.get(context.me)
     if departure is None or departure.finish <= context.clock.now():
         return []
     if until is not None and until <= departure.last_contact:
@@ -499,7 +503,7 @@ def drained_nodes(context: RequestContext) -> set[NodeId]:
     node = context.node
     return {
         member
-        for member, known in node.router.directory.members.items()
+        for member, known in node.cluster.directory.members.items()
         if DRAINED in known.presence.features
         and node.membership.verdict(member) not in ("left", "gone")
     }

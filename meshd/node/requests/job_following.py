@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from meshd.cluster.directory import Directory
 from meshd.core.storage import DAMAGED
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_lookup import find_job, visible_id
 from meshd.node.requests.job_ownership import operator_refusal
 from meshd.node.requests.job_references import check_whole_id, removed_reference
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs import following
 from meshd.scheduler.jobs.attempts import RETRYABLE, first_id
 from meshd.scheduler.jobs.coordinator.held_inputs import HOLDER_GONE
@@ -143,7 +143,7 @@ def diagnose_following(context: RequestContext, view: JobView) -> str:
     if row.awaits_outputs:
         matching = f" that matches {source.pattern!r}" if source.pattern else ""
         return _FAILURES.get(row.code, "").format(**names, matching=matching)
-    loss = next(_missing_outputs(view, context.node.router.directory), "")
+    loss = next(_missing_outputs(view, context.node.cluster.directory), "")
     return loss and f"{loss}; {_REMEDY.format(**names)}"
 
 

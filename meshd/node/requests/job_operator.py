@@ -31,7 +31,7 @@ def default_operator(context: RequestContext) -> str:
     a node that could take the work over trusts more operators.
     """
     trust = context.node.trust
-    members = context.node.router.directory.members.values()
+    members = context.node.cluster.directory.members.values()
     if trust.policy.open or not any(SHARED in each.presence.features for each in members):
         return ""
     return trust.operator_of(context.me) or ""
@@ -72,7 +72,7 @@ def as_written(context: RequestContext, spec: JobSpec) -> JobSpec:
 def check_own_nodes(context: RequestContext, nodes: Iterable[NodeId], advice: str) -> None:
     """Raise "no-candidates", with `advice`, if a node is known to belong to another operator."""
     router = context.node.router
-    if not router.directory.is_shared:
+    if not router.cluster.directory.is_shared:
         return
     own = operator_of(router, context.me)
     if foreign := {node for node in nodes if operator_of(router, node) not in (own, None)}:

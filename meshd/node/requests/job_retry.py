@@ -105,7 +105,7 @@ def _describe_unheard(context: RequestContext, losses: JobLosses) -> list[str]:
         return []
     node = losses.unheard[0]
     more = f" (and {len(losses.unheard) - 1:,} more)" * (len(losses.unheard) > 1)
-    is_too_old = context.node.router.directory.is_too_old(node)
+    is_too_old = context.node.cluster.directory.is_too_old(node)
     advice = "upgrade it and retry" if is_too_old else "retry after its next contact"
     silence = f"{context.names.name_of(node)}{more} has not said what it still keeps"
     return [f"{silence}, so {advice} if something is missing there"]
@@ -132,7 +132,7 @@ def _check_living_candidates(context: RequestContext, view: JobView) -> None:
     if nodes and knows_all and all(is_lost(node, context.clock.now()) for node in nodes):
         example = context.names.name_of(nodes[0])
         absences = " or ".join(
-            sorted({*map(context.node.router.directory.describe_absence, nodes)})
+            sorted({*map(context.node.cluster.directory.describe_absence, nodes)})
         )
         message = f"every node that may run {given_id(view)} {absences}, such as {example}"
         advice = "retry when one is back, or submit the job with another placement"

@@ -80,7 +80,7 @@ class _Inspection:
         """The questions to nodes that have accepted a shard, and so should know of a run."""
 
     def _steady(self) -> Instant:
-        return self._context.node.router.steady.read(self._context.clock.now())
+        return self._context.node.cluster.steady.read(self._context.clock.now())
 
     def _date(self, steady: Instant) -> Instant:
         return steady + self._context.clock.now() - self._steady()
@@ -160,7 +160,7 @@ class _Inspection:
         """Yield the reasons why the answer to a question is missing, old or incomplete."""
         answer = self._answer_to(wanted)
         if not self.are_answered([wanted]):
-            is_too_old = self._context.node.router.directory.is_too_old(_holder(wanted))
+            is_too_old = self._context.node.cluster.directory.is_too_old(_holder(wanted))
             advice = "upgrade it" if is_too_old else "try again"
             yield _absence(self._context, wanted.node) or f"no answer in time; {advice}"
             if answer:
@@ -177,7 +177,7 @@ def _holder(wanted: RunsWanted) -> NodeId:
 
 def _absence(context: RequestContext, node: NodeId) -> str:
     """Say why a node cannot answer now, or return "" if it may."""
-    directory = context.node.router.directory
+    directory = context.node.cluster.directory
     if directory.is_gone(node):
         return f"out of contact, as it {directory.describe_absence(node)}"
     if arrives_at := context.node.scheduler.gaps.arrival(node, context.clock.now()):

@@ -131,7 +131,7 @@ def estimate_warnings(spec: JobSpec) -> list[str]:
 def outdated_names(context: RequestContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
     """Return some names of those of `nodes` whose release is known to be too old for a job."""
     router = context.node.router
-    directory = router.directory
+    directory = router.cluster.directory
     features = guardian_features(spec)
     outdated = (
         node
@@ -167,7 +167,7 @@ def _possible_nodes(
             context.names.name_of(node),
             beacon.slots,
             memory_in(advertised_by(router, node)),
-            router.directory.knows(node),
+            router.cluster.directory.knows(node),
         )
         for node, beacon in beacons.items()
         if offers_kind(beacon, work.kind) and not refusal(node)

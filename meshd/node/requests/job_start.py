@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from meshd.cluster.outages import FOREVER, first_unblocked
 from meshd.core.job_requests import (
     StartPrediction,
 )
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import check_candidates
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.outages import FOREVER, first_unblocked
 from meshd.scheduler.placement.constraints import regions_of
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND
@@ -38,7 +38,7 @@ def outage_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
 
     A lattice gets no warning, because a job may run on nodes that this daemon does not know.
     """
-    outages = context.node.router.outages
+    outages = context.node.cluster.outages
     if not _has_outage_now(context) or context.node.router.gossip_hops is not None:
         return []
     now = context.clock.now()
@@ -56,6 +56,6 @@ def outage_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
 
 
 def _has_outage_now(context: RequestContext) -> bool:
-    outages = context.node.router.outages
+    outages = context.node.cluster.outages
     now = context.clock.now()
     return any(outages.obstacle(node, now, 0) for node in (*outages.schedules, *outages.departures))

@@ -115,7 +115,7 @@ def _submission(context: RequestContext, request: JobSubmission, spec: JobSpec) 
     """Return the event that starts a new job, with the job's identity."""
     node = context.node
     job = JobId(request.job)
-    strict_ns = node.router.pace.stretch(math.ceil((request.strict_s or 0) * SECOND))
+    strict_ns = node.cluster.pace.stretch(math.ceil((request.strict_s or 0) * SECOND))
     identity = job
     if request.is_named:
         identity = request.identity or node.scheduler.identity_for(job, context.clock.now())

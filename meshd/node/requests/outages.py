@@ -7,6 +7,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from meshd.cluster.outages import REPLICA_LEAD_NS, SCHEDULES_MAX
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import Publish
 from meshd.core.operator_requests import (
     CancelOutages,
@@ -15,8 +17,6 @@ from meshd.core.operator_requests import (
 )
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.procedure import Procedure
-from meshd.routing.outages import REPLICA_LEAD_NS, SCHEDULES_MAX
-from meshd.routing.tolerances import PROMPT
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.outage import SCHEDULE_TTL_NS, OutageSchedule, PlannedOutage
 from protocols.types import Instant, NodeId
@@ -27,15 +27,15 @@ ID_LENGTH = 8
 
 def plan(context: RequestContext, request: PlanOutage) -> Procedure[OutagesRevised]:
     """Plan an outage of a node, unless the same one is planned already."""
-    router = context.node.router
+    cluster = context.node.cluster
     now = context.clock.now()
     node = request.node
     outage = request.outage
-    if outage.lasers_only and not router.geometry.is_satellite(router.directory.site(node)):
+    if outage.lasers_only and not cluster.geometry.is_satellite(cluster.directory.site(node)):
         message = f"{context.names.name_of(node)} is not a satellite, so it has no lasers"
         raise InputError("bad-outage", f"{message}: omit --lasers-only")
     replaced = {*request.replaces, outage_id(node, outage)}
-    pending = router.outages.pending(node, now)
+    pending = cluster.outages.pending(node, now)
     kept = [each for each in pending if outage_id(node, each) not in replaced]
     result = yield from _revise(context, node, [*kept, outage], (outage,), request.operator)
     if result.is_changed and outage.begin - now < REPLICA_LEAD_NS:
@@ -60,7 +60,7 @@ def cancel(context: RequestContext, request: CancelOutages) -> Procedure[Outages
 
 def pending_outages(context: RequestContext) -> list[tuple[NodeId, PlannedOutage]]:
     """Return the known outages that have not ended, each with its node."""
-    outages = context.node.router.outages
+    outages = context.node.cluster.outages
     now = context.clock.now()
     return [(node, each) for node in outages.schedules for each in outages.pending(node, now)]
 
@@ -82,12 +82,12 @@ def _revise(
     router = context.node.router
     now = context.clock.now()
     name = context.names.name_of(node)
-    if node not in router.directory.members:
+    if node not in router.cluster.directory.members:
         raise NotFound("unknown-node", f"{name} is not a known member; meshd nodes lists them")
-    schedule = router.outages.revised(router.directory.members[node], wanted, now)
+    schedule = router.cluster.outages.revised(router.cluster.directory.members[node], wanted, now)
     _check_signer(context, NodeId(operator or context.me), schedule)
     _check_reach(context, node, now)
-    if sorted(wanted) == router.outages.pending(node, now):
+    if sorted(wanted) == router.cluster.outages.pending(node, now):
         return OutagesRevised(node, concerned, is_changed=False)
     warnings: tuple[str, ...] = ()
     if node != context.me and not router.is_reachable(node, now, PROMPT):
@@ -96,7 +96,7 @@ def _revise(
         return OutagesRevised(node, concerned, unsigned=schedule, warnings=warnings)
     context.facts.check_store()
     yield Publish(schedule, SCHEDULE_TTL_NS)
-    if router.outages.schedules.get(node) != schedule:
+    if router.cluster.outages.schedules.get(node) != schedule:
         message = f"this node ignores the outages of {name}, since it knows those of"
         raise MeshError("bad-outage", f"{message} {SCHEDULES_MAX:,} nodes already; cancel some")
     return OutagesRevised(node, concerned, warnings=warnings)

@@ -41,13 +41,13 @@ class Countdown:
     def __init__(self, context: RequestContext, seconds: float) -> None:
         self._context = context
         self.seconds = seconds
-        self._began_at = context.node.router.steady.read(context.clock.now())
+        self._began_at = context.node.cluster.steady.read(context.clock.now())
 
     @property
     def left_s(self) -> float:
-        router = self._context.node.router
-        passed_ns = router.steady.read(self._context.clock.now()) - self._began_at
-        return max(0.0, self.seconds - passed_ns / router.pace.stretch(SECOND))
+        cluster = self._context.node.cluster
+        passed_ns = cluster.steady.read(self._context.clock.now()) - self._began_at
+        return max(0.0, self.seconds - passed_ns / cluster.pace.stretch(SECOND))
 
 
 class ServiceSearch:
@@ -56,7 +56,7 @@ class ServiceSearch:
     def __init__(self, context: RequestContext, service: str, sites: Iterable[int] = ()) -> None:
         self._context = context
         self._calls = context.node.service_calls.caller
-        self._directory = context.node.router.directory
+        self._directory = context.node.cluster.directory
         self.service = JobId(service)
         """The name that is sought, or an identity."""
         self.seeks_homes = False
@@ -78,7 +78,7 @@ class ServiceSearch:
         """Prepare the search for what a user has typed, or raise "bad-service"."""
         parts = _ADDRESS.fullmatch(address)
         names = parts["sites"].split(",") if parts and parts["sites"] else []
-        sites = [context.node.router.geometry.site_of(name) for name in names]
+        sites = [context.node.cluster.geometry.site_of(name) for name in names]
         if parts is None or None in sites:
             message = f"{address!r} is not the address of a service in this constellation"
             raise InputError("bad-service", f"{message}; copy it from `meshd service show`")
@@ -251,7 +251,7 @@ def confirm_leadership(
 
 def advertisers_of(context: RequestContext, name: str) -> list[NodeId]:
     """Return the members whose presence says that they may know a service, the living first."""
-    directory = context.node.router.directory
+    directory = context.node.cluster.directory
     members = directory.members.values()
     nodes = (each.node for each in members if may_know_service(each.presence.features, name))
     return sorted(nodes, key=lambda node: (directory.is_gone(node), node))
@@ -259,7 +259,7 @@ def advertisers_of(context: RequestContext, name: str) -> list[NodeId]:
 
 def address_of(context: RequestContext, status: ServiceStatus) -> str:
     """Return the text by which any node finds a service. In a lattice, it lists the guardians."""
-    geometry = context.node.router.geometry
+    geometry = context.node.cluster.geometry
     sites = geometry.locators(each.site for each in (*status.guardians, status.home) if each)
     listed = ",".join(geometry.names[site] for site in sites)
     return f"{status.group}:{listed}" if listed else status.group

@@ -99,7 +99,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
 
 def _one_disk_warnings(context: RequestContext, name: str) -> list[str]:
     """Warn that a service gets no guardians. As for a job, a mesh of one node needs no warning."""
-    if all(node == context.me for node in context.node.router.directory.members):
+    if all(node == context.me for node in context.node.cluster.directory.members):
         return []
     return [
         f"{name} is on 1 disk, but should have 3 guardians: it is lost if this node is, because no "
@@ -174,7 +174,7 @@ def unknown_service(context: RequestContext, name: str) -> NotFound:
     if homes := sorted(map(context.names.name_of, homes_of(context, name))):
         message += f"; it may run without guardians at {some_names(homes, 5)}, so try there"
     advice = "for a far one with guardians, give the address that `service run` printed"
-    return NotFound("unknown-service", node.router.geometry.explain_unknown(message, advice))
+    return NotFound("unknown-service", node.cluster.geometry.explain_unknown(message, advice))
 
 
 def may_have_guardians(context: RequestContext, name: str) -> bool:
@@ -244,7 +244,7 @@ def _await_guardians(
 ) -> Procedure[ServiceReported]:
     """Wait until a new service no longer needs this node, or warn that it still does."""
     definition = group.definition
-    directory = context.node.router.directory
+    directory = context.node.cluster.directory
     gossip = Countdown(context, GOSSIP_S)
     must_leave = definition.in_orbit and directory.satellite(context.me) is None
     yield WaitUntil(lambda: group.is_formed and not (must_leave and group.is_guardian), FORMATION_S)

@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.base.names import some_names
+from meshd.cluster.directory import RUNS_TOO_OLD_RELEASE
 from meshd.core import (
     StandingJobRemoved,
     StandingJobStopped,
@@ -28,7 +29,6 @@ from meshd.node.requests.job_operator import check_own_nodes
 from meshd.node.requests.job_sizes import check_sizes, estimate_warnings, size_warnings
 from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
-from meshd.routing.directory import RUNS_TOO_OLD_RELEASE
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, missing_features
 from meshd.scheduler.placement.job_keys import check_keys
 from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
@@ -53,7 +53,7 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     if fault := _fault(request, len(data)):
         raise InputError("bad-job", fault)
     kept = _check_replacement(context, request) if request.replaces else ()
-    members = context.node.router.directory.members
+    members = context.node.cluster.directory.members
     known = tuple(node for node in (*request.nodes, *kept) if node in members)
     _check_releases(context, known, spec)
     warnings += _check_sizes(context, known, spec) + estimate_warnings(spec)
@@ -164,9 +164,9 @@ def _check_releases(context: RequestContext, nodes: tuple[NodeId, ...], spec: Jo
     router = context.node.router
     for node in nodes:
         why = image_refusal(spec.image, advertised_by(router, node)) if spec.image else ""
-        if router.directory.is_too_old(node):
+        if router.cluster.directory.is_too_old(node):
             why = f"it {RUNS_TOO_OLD_RELEASE}; upgrade it, or leave it out"
-        elif not router.directory.knows(node):
+        elif not router.cluster.directory.knows(node):
             why = "its presence is not known here"
         elif lacking := missing_features(router, node, features_of(spec)):
             why = f"it lacks {', '.join(sorted(lacking))}"
@@ -178,7 +178,7 @@ def _check_releases(context: RequestContext, nodes: tuple[NodeId, ...], spec: Jo
 def _check_sizes(context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSpec) -> list[str]:
     """Raise "no-candidates" if one of the nodes is too small for a run, and return warnings."""
     warnings = []
-    members = context.node.router.directory.members
+    members = context.node.cluster.directory.members
     for node in nodes if spec.limits.size != (1, 0) else ():
         if (idle := members[node].presence.idle) is not None and idle.slots:
             # A node runs its own standing jobs even if it advertises no kinds of work.

@@ -21,7 +21,7 @@ def list_started(
 ) -> Procedure[StartedServices]:
     """Ask the nodes for one round only, because a revocation waits for the result."""
     calls = context.node.service_calls.caller
-    directory = context.node.router.directory
+    directory = context.node.cluster.directory
     origin = request.origin
     advertisers = [
         node

@@ -148,7 +148,7 @@ class JobRemovals:
         """Return whether the announcement of a result is a straggler of a removed job."""
         if not self.was_removed(job, home):
             return False
-        return self._router.steady.read(now) < self._recent[job].at + LATE_NS
+        return self._router.cluster.steady.read(now) < self._recent[job].at + LATE_NS
 
     def _answer_guardian(
         self, source: NodeId, message: RaftMessage, now: Instant
@@ -315,7 +315,7 @@ class JobRemovals:
         """
         effects: list[Effect] = []
         for node in self.retries.due(now):
-            since = self._router.steady.read(now) - REMOVAL_NS
+            since = self._router.cluster.steady.read(now) - REMOVAL_NS
             effects += self._end(
                 node, [job for job, at in self._pending[node].items() if at < since]
             )
@@ -380,7 +380,7 @@ class JobRemovals:
 
     def _tell(self, node: NodeId, job: Removable, now: Instant) -> list[Effect]:
         pending = self._pending.setdefault(node, {})
-        pending[job] = steady = self._router.steady.read(now)
+        pending[job] = steady = self._router.cluster.steady.read(now)
         given_up = self._end(node, list(islice(pending, max(0, len(pending) - REMOVALS_MAX))))
         if len(pending) <= REMOVED_AT_ONCE_MAX:  # The rest follows an acknowledgement.
             self.retries.add(node, now)
@@ -442,7 +442,9 @@ class JobRemovals:
     def _remember(
         self, attempt: JobId, home: NodeId | None, deadline: Instant | None, now: Instant
     ) -> None:
-        self._recent[attempt] = RemovedAttempt(home, deadline, self._router.steady.read(now))
+        self._recent[attempt] = RemovedAttempt(
+            home, deadline, self._router.cluster.steady.read(now)
+        )
         if len(self._recent) > RECENT_MAX:
             self._recent.popitem(last=False)
 

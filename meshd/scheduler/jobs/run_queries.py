@@ -50,12 +50,12 @@ class RunQueries:
         runner: ShardRunner,
         host: ChildHost | None,
     ) -> None:
-        self._me = router.directory.me
-        self._router = router
+        self._me = router.cluster.directory.me
+        self._cluster = router.cluster
         self._coordinator = coordinator
         self._runner = runner
         self._host = host
-        self._messenger = JobMessenger(self._me, PacketLabel.RUN_QUERIES, router.pace)
+        self._messenger = JobMessenger(self._me, PacketLabel.RUN_QUERIES, router.cluster.pace)
         self._queries: dict[RunsWanted, _Query] = {}
 
     def answer_to(self, wanted: RunsWanted) -> tuple[Instant, RunsReport] | None:
@@ -70,10 +70,10 @@ class RunQueries:
         query = self._queries[wanted] = self._queries.pop(wanted, _Query())
         if len(self._queries) > QUERIES_MAX:
             del self._queries[next(iter(self._queries))]
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         gap_ns = (self._runner.renewals.gap_ends_at(wanted.node, now) or now) - now
         is_on_its_way = steady < query.retry_at
-        retry_at = steady + gap_ns + self._router.pace.stretch(RETRY_NS)
+        retry_at = steady + gap_ns + self._cluster.pace.stretch(RETRY_NS)
         query.retry_at = min(query.retry_at, retry_at) if is_on_its_way else retry_at
         return [] if is_on_its_way else [self._messenger.send(wanted.node, wanted.question, now)]
 
@@ -83,7 +83,7 @@ class RunQueries:
             if query.answer and not report.runs:  # The holder may have restarted.
                 stopped = (run for run in query.answer[1].runs if run.state == "stopped")
                 report = replace(report, runs=tuple(stopped))
-            query.answer = (self._router.steady.read(now), report)
+            query.answer = (self._cluster.steady.read(now), report)
             query.retry_at = 0
             return []
         parent, holders = self._child(report.question)

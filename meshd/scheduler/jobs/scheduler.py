@@ -283,7 +283,11 @@ class Scheduler:
         """The part that hosts child jobs, or None outside a lattice."""
         if zones is not None:
             self.host = ChildHost(
-                self._me, self.coordinator, self.sink, self.runner.child_refusal, self._router.pace
+                self._me,
+                self.coordinator,
+                self.sink,
+                self.runner.child_refusal,
+                self._router.cluster.pace,
             )
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
@@ -398,8 +402,8 @@ class Scheduler:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event, and return the effects that the driver must carry out, in order."""
-        if self._router.steady.ahead_ns != self._ahead_ns:
-            self._on_clock_jump(self._router.steady.ahead_ns - self._ahead_ns)
+        if self._router.cluster.steady.ahead_ns != self._ahead_ns:
+            self._on_clock_jump(self._router.cluster.steady.ahead_ns - self._ahead_ns)
         self._makers = {}
         if self.retention.has_limits:
             self.retention.before_event(now)
@@ -582,7 +586,7 @@ class Scheduler:
             return self.coordinator.cancel(job, now, by)
         self.replicator.idle.rouse(job, now)
         request = CancelRequest(job, replica.raft.hard_state.ends_at, user)
-        nodes = (node for node in replica.raft.others if self._router.directory.knows(node))
+        nodes = (node for node in replica.raft.others if self._router.cluster.directory.knows(node))
         return [self._messenger.send(node, request, now) for node in nodes]
 
     def _on_cancel_request(
@@ -675,7 +679,7 @@ class Scheduler:
 
     def _learn(self, event: StatementAccepted | RosterLoaded, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        clocks = self._router.clocks
+        clocks = self._router.cluster.clocks
         match event:
             case RosterLoaded(roster=roster):
                 self.loads.load_roster(roster)
@@ -750,10 +754,12 @@ class Scheduler:
 
     def _in_local_time(self, source: NodeId, message: JobMessage, now: Instant) -> JobMessage:
         """Translate the instant that a message names, if any, from its sender's clock."""
-        clocks = self._router.clocks
+        clocks = self._router.cluster.clocks
         match message:
             case Offer() if source != self._me:
-                ends_at = self._router.steady.surely_at(clocks.local_time(source, message.ends_at))
+                ends_at = self._router.cluster.steady.surely_at(
+                    clocks.local_time(source, message.ends_at)
+                )
                 if ends_at < now - WRONG_DATE_NS:
                     ends_at = now + WRONG_DATE_NS
                 return message if ends_at == message.ends_at else replace(message, ends_at=ends_at)

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from meshd.routing.tolerances import PLACEMENT
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.scheduler.placement.candidates import NEVER_NS, CandidateTable, Floats, Longs
 from meshd.scheduler.placement.earliest_finish import EarliestFinish
 from meshd.scheduler.placement.forecast import Booking

@@ -12,8 +12,8 @@ import msgspec
 import numpy as np
 
 from meshd.base.waits import REAL_TIME, Pace
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import Effect
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.across_passes import schedule_of
 from meshd.scheduler.placement.auction import Auction, Auctioneer
 from meshd.scheduler.placement.candidate_search import NEAREST_MAX
@@ -220,7 +220,7 @@ class ResourceBroker:
             )
         day_ns = V4_WORK_S_MAX * SECOND
         is_short = max(probe.work_ns, probe.hold_ns) <= day_ns
-        if is_short or self.transfer_costs.router.directory.knows(node):
+        if is_short or self.transfer_costs.router.cluster.directory.knows(node):
             return probe
         return msgspec.structs.replace(
             probe, work_ns=min(probe.work_ns, day_ns), hold_ns=min(probe.hold_ns, day_ns)

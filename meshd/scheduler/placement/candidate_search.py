@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple, TypeAlias
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.route_cache import NOWHERE, Delays
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.candidates import (
     CROWDED_NS,
     Candidate,
@@ -76,6 +76,7 @@ class CandidateSearch:
         holds_until: Callable[[Candidate | str, Instant], Instant],
     ) -> None:
         self._router = router
+        self._cluster = router.cluster
         self._reputation = reputation
         self._assess_anew = assess
         self._holds_until = holds_until
@@ -116,7 +117,7 @@ class CandidateSearch:
     def able(self, now: Instant, nodes: Iterable[NodeId] | None = None) -> Iterator[Candidate]:
         """Yield those of `nodes` that can be given work; by default of all nodes, nearest first."""
         assessed = self._assessed
-        suspects = self._router.directory.suspects
+        suspects = self._cluster.directory.suspects
         trusts = self._reputation.trusts
         for node in self.nearest if nodes is None else nodes:
             candidate, until = assessed.get(node, NOT_ASSESSED)

@@ -14,8 +14,8 @@ from typing import NamedTuple, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile, SunlightProfiles
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.fetches import FetchSchedule
 from meshd.scheduler.placement.forecast import Forecast
 from meshd.scheduler.power.run_cost import soft_costs_ns

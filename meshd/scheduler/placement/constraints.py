@@ -13,10 +13,10 @@ from functools import cache, lru_cache, partial
 from itertools import islice
 from typing import TypeAlias
 
+from meshd.cluster.outages import FOREVER
 from meshd.orbits.geometry import is_sunlit
 from meshd.orbits.sky.regions import SUNLIT, find_region
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.outages import FOREVER
 from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
@@ -73,6 +73,7 @@ class PlacementConstraints:
 
     def __init__(self, router: Router) -> None:
         self._router = router
+        self._cluster = router.cluster
 
     def eligible_groups(
         self, request: PlacementRequest, candidates: list[Candidate], now: Instant
@@ -129,7 +130,7 @@ class PlacementConstraints:
         spec = request.spec
         checks = self._fixed_checks(spec, request.work)
         checks += self._position_checks(spec.placement, now)
-        outages = self._router.outages
+        outages = self._cluster.outages
         checks += [self._outage] if outages.schedules or outages.departures else []
         reasons: dict[NodeId, str] = {}
         for candidate in candidates if checks else ():
@@ -202,20 +203,20 @@ class PlacementConstraints:
             yield self._labels(frozenset(spec.labels))
         if spec.operator:
             yield self._operator(spec.operator)
-        if self._router.directory.is_shared:
+        if self._cluster.directory.is_shared:
             yield self._welcome
 
     def _position_checks(self, spec: PlacementSpec, now: Instant) -> Iterator[Check]:
         """Yield the job's checks that depend on a node's position: region and sunlight."""
         for region in regions_of(spec):
-            if self._router.geometry.has_orbits:
+            if self._cluster.geometry.has_orbits:
                 yield partial(self._inside, region, now)
             else:
                 yield lambda node, start, end: "its position is unknown: no orbits are loaded"
 
     def _release(self, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a node is not too old. `LoadTable` never lists such a node as a candidate."""
-        return TOO_OLD if self._router.directory.is_too_old(node) else ""
+        return TOO_OLD if self._cluster.directory.is_too_old(node) else ""
 
     def _slots(self, limits: Limits, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a node has as many slots as a shard has cores."""
@@ -243,7 +244,7 @@ class PlacementConstraints:
         self, job: JobSpec, work: JobSpec | StageSpec, checks: Sequence[Check]
     ) -> bool:
         """Return whether enough nodes that pass `checks` have the memory for a stage's shards."""
-        directory = self._router.directory
+        directory = self._cluster.directory
         needs_orbit = bool(regions_of(job.placement))
         large = (
             node
@@ -259,7 +260,7 @@ class PlacementConstraints:
 
     def _outage(self, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a run would not meet a planned outage of its node."""
-        outage = self._router.outages.obstacle(node, start, end - start)
+        outage = self._cluster.outages.obstacle(node, start, end - start)
         if outage is None:
             return ""
         if outage.finish == FOREVER:
@@ -303,7 +304,7 @@ class PlacementConstraints:
 
     def _labels(self, wanted: frozenset[str]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            member = self._router.directory.members.get(node)
+            member = self._cluster.directory.members.get(node)
             labels = member.presence.labels if member else ()
             if wanted.issubset(labels):
                 return ""
@@ -329,9 +330,9 @@ class PlacementConstraints:
         self, region: RegionSpec, now: Instant, node: NodeId, start: Instant, end: Instant
     ) -> str:
         """Check that a node is over a region, or in sunlight, for the whole run."""
-        geometry = self._router.geometry
+        geometry = self._cluster.geometry
         where = "in sunlight" if is_sunlit(region) else "over the region"
-        site = self._router.directory.site(node)
+        site = self._cluster.directory.site(node)
         if site is None:
             return f"it has no orbit, so it is unknown when it is {where}"
         if geometry.is_lattice:  # An offer there lasts as long as the node's current stay.
@@ -361,13 +362,13 @@ def regions_of(placement: PlacementSpec) -> list[RegionSpec]:
 
 def advertised_by(router: Router, node: NodeId) -> tuple[str, ...]:
     """Return the features that a node advertises, which are none if it is unknown."""
-    member = router.directory.members.get(node)
+    member = router.cluster.directory.members.get(node)
     return member.presence.features if member else ()
 
 
 def slots_of(router: Router, node: NodeId) -> int | None:
     """Return the number of slots that a node advertises, or None if it is unknown."""
-    member = router.directory.members.get(node)
+    member = router.cluster.directory.members.get(node)
     return member.presence.idle.slots if member and member.presence.idle else None
 
 
@@ -387,7 +388,7 @@ def image_refusal(image: Image, features: Sequence[str]) -> str:
 
 def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
     """Return the features in `wanted` that the node does not advertise (all, if it is unknown)."""
-    member = router.directory.members.get(node) if wanted else None
+    member = router.cluster.directory.members.get(node) if wanted else None
     return unsupported(wanted, member.presence.features) if member else wanted
 
 
@@ -396,20 +397,22 @@ def operator_of(router: Router, node: NodeId) -> NodeId | None:
 
     The signature is not checked here. A mesh with trusted operators has already verified it.
     """
-    member = router.directory.members.get(node)
+    member = router.cluster.directory.members.get(node)
     certificate = member.presence.certificate if member else None
     return None if certificate is None else _operator_in(certificate)
 
 
 def refuses_our_work(router: Router, node: NodeId) -> bool:
     """Return whether a node accepts only its own operator's work, and this node has another."""
-    is_choosy = router.directory.is_shared and OWN_WORK in advertised_by(router, node)
-    return is_choosy and operator_of(router, node) != operator_of(router, router.directory.me)
+    is_choosy = router.cluster.directory.is_shared and OWN_WORK in advertised_by(router, node)
+    return is_choosy and operator_of(router, node) != operator_of(
+        router, router.cluster.directory.me
+    )
 
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:
     """Return the node's orbital plane, or its id if it is on the ground or has no known plane."""
-    plane = router.geometry.plane_of(router.directory.site(node))
+    plane = router.cluster.geometry.plane_of(router.cluster.directory.site(node))
     return node if plane is None else plane
 
 

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.routing.route_rates import measured_byte_ns
 from meshd.routing.router import Prediction, Router
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.gaps import REUSE_NS, Gaps
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX

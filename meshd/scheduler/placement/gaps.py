@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS, PLACEMENT, PROMPT
 from meshd.core import PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS, PLACEMENT, PROMPT
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.files import FILE_PORT
 from protocols.types import SECOND, Instant, NodeId
@@ -33,6 +33,7 @@ class Gaps:
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._rates = RouteRates(me, router)
         self._since: Instant = 0
         self._bounds: dict[NodeId, Instant | None] = {}
@@ -82,9 +83,9 @@ class Gaps:
     def presence_if_in_contact(self, node: NodeId, now: Instant) -> Instant | None:
         """Return `Directory.presence_at`, or None if a node is suspected or has no prompt route."""
         router = self._router
-        if node in router.directory.verdicts or not router.is_reachable(node, now, PROMPT):
+        if node in router.cluster.directory.verdicts or not router.is_reachable(node, now, PROMPT):
             return None
-        return router.directory.presence_at(node)
+        return router.cluster.directory.presence_at(node)
 
     def is_watched(self, node: NodeId, now: Instant) -> bool:
         """Return whether the failure detector would report the loss of a node within seconds.
@@ -103,7 +104,7 @@ class Gaps:
         theirs = self.presence_if_in_contact(node, now)
         if theirs is None or not self.is_watched(node, now):
             return None
-        return self._router.directory.presence_at(self._me), theirs
+        return self._cluster.directory.presence_at(self._me), theirs
 
     def _late_arrival(self, node: NodeId, at: Instant) -> Instant | None:
         route = self._router.predict(self._me, node, at)

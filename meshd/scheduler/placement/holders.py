@@ -12,12 +12,12 @@ from collections.abc import Iterable, Sequence
 from functools import cache, partial
 from itertools import takewhile
 
+from meshd.cluster.blob_holders import BlobHolders
+from meshd.cluster.blob_traffic import is_in_orbit, total_traffic, traffic_along
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.network.context import NodeContext
-from meshd.routing.blob_holders import BlobHolders
-from meshd.routing.blob_traffic import is_in_orbit, total_traffic, traffic_along
 from meshd.routing.route_cache import Delays
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.request import Blob, Lot
 from protocols.bounds import HOLDERS_MAX, PUSHED_BYTES_MAX, SOURCED_BLOBS_MAX
@@ -117,7 +117,7 @@ def predicted_traffic(
         if size_bytes and source != target:
             route = router.predict(source, target, now)
             path = route.path if route else (source, target)
-            parts.append(traffic_along(router.directory, path, size_bytes))
+            parts.append(traffic_along(router.cluster.directory, path, size_bytes))
     return total_traffic(parts)
 
 
@@ -145,9 +145,9 @@ def usable_peers(
     A node is only sent to holders that came before it, so no two nodes wait for each other. A node
     whose presence is unknown fetches everything from the origin.
     """
-    if not holders or not router.directory.knows(node):
+    if not holders or not router.cluster.directory.knows(node):
         return []
-    suspects = router.directory.suspects
+    suspects = router.cluster.directory.suspects
     earlier = takewhile(lambda holder: holder != node, holders)
     return [holder for holder in earlier if holder != origin and holder not in suspects]
 
@@ -161,11 +161,15 @@ def _best_first(
     earliest of the best kind is always among the first two, because the others may still be
     fetching the blob themselves.
     """
-    side = is_in_orbit(router.directory, node)
+    side = is_in_orbit(router.cluster.directory, node)
 
     def rank(holder: NodeId) -> tuple[bool, bool, Duration]:
         delay_ns = delays[holder]
-        return PLACEMENT.is_gap(delay_ns), is_in_orbit(router.directory, holder) != side, delay_ns
+        return (
+            PLACEMENT.is_gap(delay_ns),
+            is_in_orbit(router.cluster.directory, holder) != side,
+            delay_ns,
+        )
 
     ranks = {holder: rank(holder) for holder in holders if holder in delays}
     best = sorted(ranks, key=ranks.__getitem__)

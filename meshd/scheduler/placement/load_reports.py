@@ -43,7 +43,7 @@ class LoadReports:
     """
 
     def __init__(self, router: Router) -> None:
-        self._router = router
+        self._cluster = router.cluster
         self._roster = EMPTY_ROSTER
         self._idle_changes: dict[NodeId, IdleLoad | None] = {}
         """The idle loads that override the shared roster's. None means that a node has none."""
@@ -148,7 +148,7 @@ class LoadReports:
             instants = (_held_until(load), *(at for at, _ in load.sent.values()))
             ends += [at + BEACON_AGE_MAX_NS for at in instants]
             if forecast := load.beacon.forecast:
-                steps = [self._router.clocks.local_time(node, step.at) for step in forecast]
+                steps = [self._cluster.clocks.local_time(node, step.at) for step in forecast]
                 ends += [*steps, steps[-1] + BEACON_AGE_MAX_NS]
         if node in self.bids:
             ends.append(self.bids[node][0] + BID_AGE_MAX_NS)
@@ -166,7 +166,7 @@ class LoadReports:
             return beacon
         if beacon is None and (idle := self.idle(node)):
             beacon = idle[0]
-        at = max(0, now - self._router.clocks.ahead_ns(node))
+        at = max(0, now - self._cluster.clocks.ahead_ns(node))
         if beacon is None or beacon.power is None or at - forecast[-1].at > BEACON_AGE_MAX_NS:
             return None
         return replace(predicted(beacon, forecast, at), forecast=forecast)

@@ -14,10 +14,10 @@ from itertools import islice, takewhile
 import numpy as np
 from msgspec.structs import replace
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core.roster import Roster
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, LAST
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.candidate_search import CandidateSearch, SchedulerDelays
 from meshd.scheduler.placement.candidates import (
     NEVER_NS,
@@ -64,6 +64,7 @@ class LoadTable:
     def __init__(self, me: NodeId, router: Router, own_kinds: tuple[str, ...] = ()) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._own_kinds = own_kinds
         """The kinds of work that this node runs for its own jobs, even if it accepts no others."""
         self._reports = LoadReports(router)
@@ -73,7 +74,7 @@ class LoadTable:
         self._suspended: dict[NodeId, Instant] = {}
         self.reputation = Reputation()
         self.speeds = NodeSpeeds()
-        self.local_health = router.local_health
+        self.local_health = router.cluster.local_health
         self.gaps = Gaps(me, router)
         self._bookings: dict[NodeId, dict[Hashable, Booking]] = {}
         """The predicted times of the unfinished shards that this node has leased to each node."""
@@ -245,7 +246,7 @@ class LoadTable:
             node: self._reports.loads[node].beacon.wait_ns
             for node, (_, issued_at) in self.queues.items()
             if issued_at >= oldest and not self._reports.loads[node].beacon.kinds
-            if node not in self._router.directory.suspects
+            if node not in self._cluster.directory.suspects
         }
         if not private:
             return []
@@ -450,7 +451,7 @@ class LoadTable:
         own = self._bookings.get(node.node, {})
         priorities = [booking.priority for booking in own.values()]
         beacon = None if node.is_away else self._reports.current(node.node, now)[0]
-        displaces = self._router.directory.knows(node.node)
+        displaces = self._cluster.directory.knows(node.node)
         is_owed = counts_fair_share and (request.is_owed or len(own) < OWED_ROOM)
         priority = request.spec.priority
         return ranked(node, beacon, priorities, priority, displaces=displaces, is_owed=is_owed)
@@ -470,7 +471,7 @@ class LoadTable:
     def candidate(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> Candidate | None:
         """Return `node` as a candidate for work of `kind`, or None if it may not get that work."""
         found = self.assess(node, self._delays_for(kind, sink, now), now)
-        return None if isinstance(found, str) or node in self._router.directory.suspects else found
+        return None if isinstance(found, str) or node in self._cluster.directory.suspects else found
 
     def voters(
         self, nodes: Sequence[NodeId], kind: str, sink: NodeId, now: Instant
@@ -480,7 +481,7 @@ class LoadTable:
         Reputation is ignored, because other nodes must confirm the result anyway.
         """
         delays = self._delays_for(kind, sink, now)
-        suspects = self._router.directory.suspects
+        suspects = self._cluster.directory.suspects
         found = (
             self.assess(node, delays, now, checked=True) for node in nodes if node not in suspects
         )
@@ -528,8 +529,8 @@ class LoadTable:
         light = ALWAYS_SUNLIT
         if power is not None:
             wait_ns = max(wait_ns, power.begins_at - now)
-            site = self._router.directory.site(node)
-            light = self._router.geometry.sunlight(site).profile_at(now)
+            site = self._cluster.directory.site(node)
+            light = self._cluster.geometry.sunlight(site).profile_at(now)
         return Candidate(
             node=node,
             slots=beacon.slots,
@@ -547,7 +548,7 @@ class LoadTable:
         self, node: NodeId, beacon: Beacon, kind: str, now: Instant, *, checked: bool
     ) -> str:
         """Return why a node with this load gets no work of `kind`, or "" if it may."""
-        if self._router.directory.is_too_old(node):
+        if self._cluster.directory.is_too_old(node):
             return TOO_OLD
         if not offers_kind(beacon, kind, is_own=node == self._me and kind in self._own_kinds):
             return f"it does not run work of kind {kind!r}" if beacon.slots else "it takes no work"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from meshd.routing.tolerances import PLACEMENT
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from protocols.types import Instant, NodeId
 

@@ -11,8 +11,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, cast
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.wait import Awaited, Wait
@@ -54,7 +54,7 @@ class QueueForecast:
         slots: int,
         now: Instant,
     ) -> None:
-        self._me = router.directory.me
+        self._me = router.cluster.directory.me
         self._router = router
         self._loads = loads
         self._leased = leased

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Set
 from typing import NamedTuple
 
+from meshd.cluster.tolerances import STEADY
 from meshd.routing.route_cache import Delays
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import STEADY
 from meshd.scheduler.placement.constraints import plane_of
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
@@ -108,7 +108,7 @@ def _options(
     now: Instant,
 ) -> Iterator[_Option]:
     """Yield the nodes that qualify for `choose_replicas`, by their present delay and then by id."""
-    directory = router.directory
+    directory = router.cluster.directory
     reports = loads.view(now)
     rates = RouteRates(me, router)
     later: list[Delays] = []
@@ -125,7 +125,7 @@ def _options(
             later = [router.peek_delays_from(me, at) for at in _sample_times(router, ends_at, now)]
         delays_ns = [delay_ns, *(table.get(node) for table in later)]
         if None not in delays_ns and not STEADY.is_gap(worst_ns := max(delays_ns)):
-            is_ground = router.geometry.is_ground(directory.site(node))
+            is_ground = router.cluster.geometry.is_ground(directory.site(node))
             yield _Option(worst_ns // RANK_STEP_NS, is_ground, delay_ns, node)
 
 
@@ -164,14 +164,17 @@ def stays_in_contact(
 
 def _first_gap(router: Router, node: NodeId, ends_at: Instant, now: Instant) -> Instant | None:
     """Return when a node's first gap before `ends_at` begins, or None if it has none."""
-    site = router.directory.site(node)
+    site = router.cluster.directory.site(node)
     last = min(ends_at, router.plan_end or now)
     if site is None or last <= now:
         return None
     covered_until = now
-    for contact in router.geometry.contacts_of(site, now, last):
+    for contact in router.cluster.geometry.contacts_of(site, now, last):
         if STEADY.is_gap(contact.begin - covered_until) or covered_until >= last:
             break
-        if contact.finish > covered_until and router.directory.node_at(contact.peer) is not None:
+        if (
+            contact.finish > covered_until
+            and router.cluster.directory.node_at(contact.peer) is not None
+        ):
             covered_until = contact.finish
     return covered_until if STEADY.is_gap(last - covered_until) else None

@@ -13,10 +13,10 @@ from typing import TypeAlias
 
 import msgspec
 
+from meshd.cluster.directory import LatticeDirectory
 from meshd.orbits.contacts.coverage import Span
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.geometry import Geometry
-from meshd.routing.directory import LatticeDirectory
 from meshd.routing.router import Router
 from protocols.features import DRAINED
 from protocols.jobspec import RegionSpec
@@ -98,7 +98,7 @@ def longest_stay(stays: Mapping[NodeId, Instant], taken: Container[NodeId] = ())
 
 def is_drained(router: Router, node: NodeId | None) -> bool:
     """Return whether a node has announced that it takes no more work."""
-    member = None if node is None else router.directory.members.get(node)
+    member = None if node is None else router.cluster.directory.members.get(node)
     return member is not None and DRAINED in member.presence.features
 
 
@@ -110,9 +110,9 @@ class PassFinder:
     """
 
     def __init__(self, router: Router, policy: LinkPolicy | None = None) -> None:
-        self._router = router
+        self._cluster = router.cluster
         self._policy = policy
-        self._lead_ns = AHEAD_NS + router.pace.stretch(SEARCH_NS)
+        self._lead_ns = AHEAD_NS + router.cluster.pace.stretch(SEARCH_NS)
         self._contacts: dict[int, SitePasses] = {}
         """The contacts of each station that has been asked about."""
         self._contacts_of: tuple[Geometry, Span] | None = None
@@ -124,7 +124,7 @@ class PassFinder:
 
     def passes(self, place: Place, now: Instant) -> PlacePasses:
         """Return the current and the coming passes of the known satellites over a place."""
-        directory = self._router.directory
+        directory = self._cluster.directory
         if isinstance(directory, LatticeDirectory) and place.region is not None:
             passes = self._claimed_passes(place, directory, now).items()
         else:  # The passes of a plan and the contacts of a station are complete.
@@ -193,10 +193,10 @@ class PassFinder:
         surveyed = self.survey(place, at)
         stride = len(surveyed) // RANKED_MAX + 1
         yield from surveyed[now // SECOND % stride :: stride]  # Each search takes another sample.
-        hinted = sorted(self._router.directory.hinted_sites())
+        hinted = sorted(self._cluster.directory.hinted_sites())
         near = self._passes(place, (now - WINDOW_STEP_NS, at + AHEAD_NS), hinted)
         for site in list(near)[:RANKED_MAX]:
-            yield from (site, *self._router.geometry.peers_of(site, now))
+            yield from (site, *self._cluster.geometry.peers_of(site, now))
 
     def _window(self, now: Instant) -> Span:
         start = now - now % WINDOW_STEP_NS
@@ -208,10 +208,10 @@ class PassFinder:
         For a ground station these are its planned contacts, which include only the satellites that
         its antennas will track. They are complete, so `sites` is then not even read.
         """
-        geometry = self._router.geometry
+        geometry = self._cluster.geometry
         region = place.region
         site = (
-            self._router.directory.site(place.node) if place.node else geometry.site_of(place.name)
+            self._cluster.directory.site(place.node) if place.node else geometry.site_of(place.name)
         )
         passes: SitePasses = {}
         if not geometry.has_orbits:
@@ -226,7 +226,7 @@ class PassFinder:
 
     def _station_passes(self, station: int, period: Span) -> SitePasses:
         """Return the planned contacts of a station as time spans, grouped by peer site."""
-        geometry = self._router.geometry
+        geometry = self._cluster.geometry
         if self._contacts_of != (geometry, period):
             self._contacts_of = geometry, period
             self._contacts = {}

@@ -23,14 +23,18 @@ def supply_of(craft: Spacecraft | None, slots: int, me: NodeId, router: Router) 
         lamp = SimulatedSun(craft.lamp_period_ns, craft.lamp_night_ns)
 
     def orbiting_site() -> int | None:
-        return router.directory.site(me) if router.geometry.has_orbits else None
+        return router.cluster.directory.site(me) if router.cluster.geometry.has_orbits else None
 
     def light() -> Sunlight:
         site = orbiting_site()
-        return lamp if site is None else router.geometry.sunlight(site, craft.shadow)
+        return lamp if site is None else router.cluster.geometry.sunlight(site, craft.shadow)
 
     def history(since: Instant) -> SunlightHistory | None:
         site = orbiting_site()
-        return None if site is None else router.geometry.sunlight_history(site, craft.shadow, since)
+        return (
+            None
+            if site is None
+            else router.cluster.geometry.sunlight_history(site, craft.shadow, since)
+        )
 
     return SolarSupply(craft, slots, light, history)

@@ -9,13 +9,13 @@ from functools import cache, partial
 import numpy as np
 
 from meshd.base.ageing import AgeLimit
+from meshd.cluster.blob_traffic import is_in_orbit
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.network.blobs.paths import WINDOW_FIRST, initial_window_at
 from meshd.network.context import NodeContext
-from meshd.routing.blob_traffic import is_in_orbit
 from meshd.routing.route_cache import NOWHERE
 from meshd.routing.route_rates import bottleneck_bps, measured_byte_ns
 from meshd.routing.router import Prediction
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.candidates import CandidateTable
 from meshd.scheduler.placement.fetches import FetchSchedule, HolderRoutes, Holders, Mask
@@ -123,7 +123,7 @@ class TransferCosts:
         """
         router = self.router
         nodes = table.nodes
-        side_of = cache(partial(is_in_orbit, router.directory))
+        side_of = cache(partial(is_in_orbit, router.cluster.directory))
         in_orbit = np.array([side_of(node) for node in nodes], np.bool_)
         offered = {blob.platform for lot in lots for blob in lot.blobs if blob.platform}
         own = [holders.platforms_of(router, offered, node) if offered else () for node in nodes]
@@ -141,7 +141,7 @@ class TransferCosts:
             needs=needs,
             in_orbit=in_orbit,
             asks_peers=np.array(
-                [router.directory.knows(node) for node in nodes],
+                [router.cluster.directory.knows(node) for node in nodes],
                 np.bool_,
             ),
             holders=self._holders(lots, bookings, now),
@@ -158,7 +158,7 @@ class TransferCosts:
                 for cid in booking.brought if booking.ready_at > now else ():
                     if cid in known:
                         known[cid][node] = booking.ready_at
-        suspects = self.router.directory.suspects
+        suspects = self.router.cluster.directory.suspects
         return {
             cid: tuple(holder for holder in times.items() if holder[0] not in suspects)
             for cid, times in known.items()
@@ -195,7 +195,7 @@ class TransferCosts:
         rate_bps = bottleneck_bps(router, route)
         if rate_bps == math.inf:
             return 0.0, WINDOW_FIRST
-        budget = min(map(router.directory.budget_of, route.path))
+        budget = min(map(router.cluster.directory.budget_of, route.path))
         return 8 * SECOND / rate_bps, initial_window_at(rate_bps, 2 * route.travel_ns, budget)
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:

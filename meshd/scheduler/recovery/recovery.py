@@ -161,7 +161,7 @@ class JobRecovery:
             case StatementAccepted(author=node, body=Presence()):
                 self._search([node], now)
             case RosterLoaded():
-                self._search(self._router.directory.members, now)
+                self._search(self._router.cluster.directory.members, now)
             case JobRetried(job=job) | JobForgotten(job=job):
                 inquiry = self._inquiry_of(job)
                 return self._review(inquiry, now) if inquiry else []
@@ -192,10 +192,10 @@ class JobRecovery:
         self._sought = tuple(sorted(self._inquiries))
         if not self._sought:
             return []
-        self._state.first_answers_at = now + self._router.pace.stretch(FIRST_ANSWERS_NS)
-        self._started_at = self._router.steady.read(now)
+        self._state.first_answers_at = now + self._router.cluster.pace.stretch(FIRST_ANSWERS_NS)
+        self._started_at = self._router.cluster.steady.read(now)
         named = {node for inquiry in self._inquiries.values() for node in inquiry.sources}
-        self._search({*named, *self._router.directory.members}, now)
+        self._search({*named, *self._router.cluster.directory.members}, now)
         effects: list[Effect] = []
         for job in self._sought:
             effects += self._state.add_holders(job, self._inquiries[job].sources)
@@ -236,9 +236,9 @@ class JobRecovery:
 
     def _can_answer(self, node: NodeId) -> bool:
         """Return whether a node may know these messages. In a lattice, few nodes are known."""
-        if node not in self._router.directory.members:
+        if node not in self._router.cluster.directory.members:
             return self._scheduler.host is not None
-        return self._router.directory.knows(node)
+        return self._router.cluster.directory.knows(node)
 
     # --- which nodes know the jobs --------------------------------------------------------------
 
@@ -254,7 +254,7 @@ class JobRecovery:
 
         The date alone cannot tell, since the node may have been off ever since its restore.
         """
-        steady = self._router.steady
+        steady = self._router.cluster.steady
         if steady.read(now) >= self._started_at + SEARCH_NS:
             return True
         is_late = steady.earliest(now) >= (self.restored_at or 0) + SEARCH_NS
@@ -363,7 +363,9 @@ class JobRecovery:
         """Note that a job is led elsewhere, or collect the next page of its ended record."""
         is_next = page.state == "ended" and page.first == inquiry.row_count
         if is_next or page.state == "led":
-            self.polls.add(inquiry.job, now + self._router.pace.stretch(INQUIRY_BACKOFF.first_ns))
+            self.polls.add(
+                inquiry.job, now + self._router.cluster.pace.stretch(INQUIRY_BACKOFF.first_ns)
+            )
         if page.state == "led":
             view = self._store.jobs[page.job].view()
             row = replace(view.row, status=JobStatus.RUNNING, code="", ended_at=0)

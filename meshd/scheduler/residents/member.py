@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from meshd.base.pauses import STALL_NS
 from meshd.base.waits import Backoff
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import (
     BlobDamaged,
     BlobFailed,
@@ -38,7 +39,6 @@ from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
-from meshd.routing.tolerances import PROMPT
 from meshd.scheduler.jobs.coordinator.offers import options_of
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.timing import FETCH_NS
@@ -545,7 +545,7 @@ class ResidentMember:
     def _describe(self, copy: Copy, at: Instant) -> ResidentReport:
         row = copy.row
         process = copy.supervisor.process
-        my_name = self._context.router.directory.name_of(self._context.me)
+        my_name = self._context.cluster.directory.name_of(self._context.me)
         return ResidentReport(
             name=row.name,
             booted_at=self._booted_at,

@@ -18,7 +18,7 @@ class BlobLeases:
 
     def __init__(self, context: NodeContext) -> None:
         self._holds = context.holds
-        self._router = context.router
+        self._cluster = context.cluster
         self._until: dict[tuple[Cid, ...], Instant] = {}
         """The steady time at which each lease expires, earliest first."""
 
@@ -26,18 +26,20 @@ class BlobLeases:
         return (cid,) in self._until
 
     def next_deadline(self) -> Instant | None:
-        return self._router.steady.mission_time(min(self._until.values())) if self._until else None
+        return self._cluster.steady.mission_time(min(self._until.values())) if self._until else None
 
     def grant(self, cids: tuple[Cid, ...], now: Instant) -> None:
         """Begin or renew the lease on some blobs."""
         self._until.pop(cids, None)
-        self._until[cids] = self._router.steady.read(now) + self._router.pace.stretch(BLOB_LEASE_NS)
+        self._until[cids] = self._cluster.steady.read(now) + self._cluster.pace.stretch(
+            BLOB_LEASE_NS
+        )
         self._holds.declare(OwnerKind.DOWNLOAD, ("service", *cids), cids)
         self.expire(now)
 
     def expire(self, now: Instant) -> None:
         """End the leases whose time is over, and those beyond the limit."""
         for cids, until in list(self._until.items()):
-            if until <= self._router.steady.read(now) or len(self._until) > BLOB_LEASES_MAX:
+            if until <= self._cluster.steady.read(now) or len(self._until) > BLOB_LEASES_MAX:
                 del self._until[cids]
                 self._holds.release(OwnerKind.DOWNLOAD, ("service", *cids))

@@ -72,7 +72,7 @@ class CallSender:
         courier: Courier[ServiceMessage],
         send: SendMessage,
     ) -> None:
-        self._router = context.router
+        self._cluster = context.cluster
         self._guarded = guarded
         self._send = send
         self._polls: RetryQueue[JobId, ServiceMessage] = context.retry_queues.new(
@@ -109,7 +109,7 @@ class CallSender:
         sent = self._sent.get(number, _SentCall())
         sent.sent_at = now
         remember(self._sent, number, sent, CALLS_MAX)
-        answerable_from = now - 2 * self._router.pace.stretch(CALL_LIFETIME_NS)
+        answerable_from = now - 2 * self._cluster.pace.stretch(CALL_LIFETIME_NS)
         while self._sent[oldest := next(iter(self._sent))].sent_at < answerable_from:
             del self._sent[oldest]
         effects: list[Effect] = []
@@ -130,7 +130,7 @@ class CallSender:
     def on_reply(self, source: NodeId, reply: ServiceReply, now: Instant) -> list[Effect]:
         """Keep the reply of a node that was asked, and what it says about services."""
         sent = self._sent.get(reply.number, _SentCall())
-        site = self._router.directory.site(source)
+        site = self._cluster.directory.site(source)
         addresses = (source,) if site is None else (source, site_address(site))
         asked = [address for address in addresses if address in sent.asked]
         sent.replies |= dict.fromkeys(asked, reply)

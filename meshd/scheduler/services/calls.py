@@ -161,5 +161,5 @@ class ServiceCalls(DeadlineReporter):
         if node == self._me:
             return self._on_message(node, message, now)
         payload = SERVICE_CALLS.encode(message)
-        lifetime_ns = self._router.pace.stretch(CALL_LIFETIME_NS)
+        lifetime_ns = self._router.cluster.pace.stretch(CALL_LIFETIME_NS)
         return [PayloadOffered(self._ids.next(now), node, SERVICE_CALL_PORT, payload, lifetime_ns)]

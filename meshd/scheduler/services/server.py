@@ -81,6 +81,7 @@ class CallServer:
     ) -> None:
         self._me = context.me
         self._router = context.router
+        self._cluster = context.cluster
         self._trust = trust
         self._send = send
         self._scheduler = scheduler
@@ -243,7 +244,7 @@ class CallServer:
         """Add what a guardian knows of the remembered ids, and of guardians that limit them."""
         count, oldest_at = group.ids
         status = replace(status, ids=count, ids_max=SEALED_IDS_MIN, oldest_id_at=oldest_at or 0)
-        names = [*map(self._router.directory.name_of, self._guarded.unknown_guardians(group))]
+        names = [*map(self._cluster.directory.name_of, self._guarded.unknown_guardians(group))]
         return with_limitation(status, names) if names else status
 
     def _guarded_group(self, call: ServiceCall) -> ServiceGroup:
@@ -393,7 +394,7 @@ class CallServer:
         if outcome is None:
             if row.stopped:
                 raise MeshError("not-running", describe_end(name, row.reason or ""))
-            until = now + self._router.pace.stretch(TRIAL_WAIT_NS)
+            until = now + self._cluster.pace.stretch(TRIAL_WAIT_NS)
             wanted = ServiceUpdateWanted(name, call.request, call.spec, until, call.every_ns)
             return self._prepare_update(source, service, call, now) or [wanted]
         if outcome.code:
@@ -424,7 +425,7 @@ class CallServer:
         """Check an update. If blobs are missing, return their fetches and a reply that says so."""
         cids = tuple(_program(call).cids)
         name = service.name
-        here = self._router.directory.name_of(self._me)
+        here = self._cluster.directory.name_of(self._me)
         if not self._scheduler.runner.admission.is_colleague(source):
             message = f"{here} takes no work from this daemon; update {name} at {here}"
             raise MeshError("request-refused", message)
@@ -444,7 +445,7 @@ class CallServer:
     def _log_reply(self, call: ServiceCall, log: Sequence[LoggedTurn], turns: int) -> ServiceReply:
         """Return the reply with a log that has covered a number of turns, and with its losses."""
         logs = reported_log(log, self._router)
-        here = self._router.directory.name_of(self._me)
+        here = self._cluster.directory.name_of(self._me)
         loss = ""
         if len(logs) < len(log) or len(log) == LOGGED_TURNS_MAX:
             loss = f"{here} reports only its latest {len(logs)} entries"

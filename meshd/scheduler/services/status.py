@@ -49,7 +49,9 @@ def status_of(service: Service, router: Router, passes_of: PassesOf, now: Instan
 
 
 def named(router: Router, node: NodeId) -> NamedNode:
-    return NamedNode(node, router.directory.name_of(node), router.directory.site(node))
+    return NamedNode(
+        node, router.cluster.directory.name_of(node), router.cluster.directory.site(node)
+    )
 
 
 def diagnosis(service: Service, router: Router, passes_of: PassesOf, now: Instant) -> str:
@@ -60,11 +62,11 @@ def diagnosis(service: Service, router: Router, passes_of: PassesOf, now: Instan
     if service.code:
         return _explain("its last turn failed", row.spec, service.code, service.message)
     if row.job is not None and service.is_queued and service.job_node:
-        host = router.directory.name_of(service.job_node)
+        host = router.cluster.directory.name_of(service.job_node)
         return f"no node is free, so its turn waits behind other work on {host}"
     if row.job is not None or service.due_at > now:
         return ""
-    if service.place is None or not router.geometry.has_orbits:
+    if service.place is None or not router.cluster.geometry.has_orbits:
         return "no node is available to run its next turn"
     passes = passes_of(service, now)
     if passes.stays(now):
@@ -72,7 +74,7 @@ def diagnosis(service: Service, router: Router, passes_of: PassesOf, now: Instan
     if (rise := passes.next_to_rise(now, ())) is None:
         return "no node known here is over its region, or comes there soon"
     at, node = rise
-    name = router.directory.name_of(node)
+    name = router.cluster.directory.name_of(node)
     return f"no node is over its region; {name} comes at {format_time(at)}"
 
 

@@ -79,6 +79,7 @@ class TurnDriver(ABC, Generic[Driven]):
     def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:
         self._me = context.me
         self._router = context.router
+        self._cluster = context.cluster
         self._absences = context.absences
         self._scheduler = scheduler
         self._trust = trust
@@ -434,7 +435,7 @@ class TurnDriver(ABC, Generic[Driven]):
     def _wanted_sites(self, service: Driven, now: Instant) -> list[int]:
         """Return the sites to look up: the nodes that the service names, or else successors."""
         if nodes := service.row.spec.placement.nodes:
-            return [site for site in map(self._router.directory.site, nodes) if site is not None]
+            return [site for site in map(self._cluster.directory.site, nodes) if site is not None]
         if (place := service.place) is None:
             return []
         at = max(now, self._hosts.leaves_at(service, now) - (turn_end(service, now) - now))

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.network.context import NodeContext
 from meshd.routing.availability import Reachability
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.placement.broker import NODES_MAX
@@ -34,6 +34,7 @@ class TurnHosts:
     def __init__(self, context: NodeContext, scheduler: Scheduler) -> None:
         self._me = context.me
         self._router = context.router
+        self._cluster = context.cluster
         self._absences = context.absences
         self._scheduler = scheduler
         self._constraints = PlacementConstraints(context.router)
@@ -129,7 +130,9 @@ class TurnHosts:
         return self._scheduler.loads.beacon_of(node, now)
 
     def _lag_ns(self, node: NodeId, now: Instant) -> Duration:
-        return self._router.pace.stretch(LOAD_LAG_NS) + 2 * self._scheduler.loads.trip_ns(node, now)
+        return self._cluster.pace.stretch(LOAD_LAG_NS) + 2 * self._scheduler.loads.trip_ns(
+            node, now
+        )
 
     def _is_in_reach(self, node: NodeId, now: Instant) -> bool:
         return self._absences.availability(node, now).state is Reachability.IN_REACH
@@ -137,7 +140,7 @@ class TurnHosts:
     def _meets_outage(self, service: Service, node: NodeId | None, at: Instant) -> bool:
         """Return whether a turn that starts at `at` could run into a planned outage of a node."""
         spec = service.row.spec
-        outages = self._router.outages
+        outages = self._cluster.outages
         if node is None or not outages.may_stop(node):
             return False
         expected_ns = self._scheduler.broker.expect(spec, spec.shards[0])
@@ -151,15 +154,15 @@ class TurnHosts:
 
         A node also stops for a planned outage, and for an eclipse if the service needs sunlight.
         """
-        router = self._router
+        cluster = self._cluster
         passes = self.passes(service, now)
         sunlight = regions_of(service.row.spec.placement)[1:]
         stays = {}
         for node in nodes:
-            site = router.directory.site(node)
-            until = router.geometry.stays_until(site, sunlight, at, passes.leaves_at(node, at))
+            site = cluster.directory.site(node)
+            until = cluster.geometry.stays_until(site, sunlight, at, passes.leaves_at(node, at))
             if until > at:
-                stops_at = router.outages.work_ends_at(node, at)
+                stops_at = cluster.outages.work_ends_at(node, at)
                 stays[node] = until if stops_at is None else min(until, max(at, stops_at))
         return stays
 

@@ -56,7 +56,7 @@ class Collection:
     ) -> None:
         self._trust = trust
         self._me = me
-        self._router = router
+        self._cluster = router.cluster
         self._stored = stored
         self._holds = stored.holds
         self._retention = retention
@@ -70,7 +70,7 @@ class Collection:
         for result in job.unreleased:
             self._hold_result(job, result.number, result.outcome.cids)
         missing = sorted({cid for cid in job.cids if cid not in self._stored})
-        job.repairing = {cid: BlobRepair(self._router.steady.read(now)) for cid in missing}
+        job.repairing = {cid: BlobRepair(self._cluster.steady.read(now)) for cid in missing}
         return [effect for cid in missing for effect in self._repair(job, cid)]
 
     def _hold_result(self, job: StandingJob, number: int, cids: tuple[Cid, ...]) -> None:
@@ -110,7 +110,7 @@ class Collection:
         self._release(job, through)
         expired = min(job.row.expired, job.row.released - through)
         job.row = replace(job.row, expired=expired)
-        soon = self._router.steady.read(now) + self._router.pace.stretch(RELEASE_NS)
+        soon = self._cluster.steady.read(now) + self._cluster.pace.stretch(RELEASE_NS)
         for repair in job.repairing.values() if job.size_bytes < size_bytes else ():
             if repair.code == "store-full":
                 repair.retry_at = min(repair.retry_at, soon)
@@ -128,11 +128,11 @@ class Collection:
         if not self._retention or not job.sizes:
             return None
         expiry = self._retention.expiry(job.results[next(iter(job.sizes))].stored_at)
-        return None if expiry is None else self._router.steady.mission_time(expiry)
+        return None if expiry is None else self._cluster.steady.mission_time(expiry)
 
     def expire(self, job: StandingJob, now: Instant) -> list[Effect]:
         """Release the results beyond the retention. Its limit on size spares the newest."""
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         before = job.row.released
         while self._retention and job.sizes:
             oldest = job.results[next(iter(job.sizes))]
@@ -157,7 +157,7 @@ class Collection:
         if not self._retention and not job.row.order.removes_files:
             return []
         is_idle = not report.waiting and not report.uncollected
-        arrived_by = self._router.steady.read(now) - RECORD_NS
+        arrived_by = self._cluster.steady.read(now) - RECORD_NS
 
         def is_needless(number: int) -> bool:
             result = job.results[number]
@@ -179,7 +179,7 @@ class Collection:
         """Ask the members for a damaged blob of the program or of an unreleased result."""
         if cid in job.repairing or cid not in job.cids:
             return []
-        job.repairing[cid] = BlobRepair(self._router.steady.read(now))
+        job.repairing[cid] = BlobRepair(self._cluster.steady.read(now))
         return self._repair(job, cid)
 
     def _holders(self, job: StandingJob, cid: Cid, repair: BlobRepair) -> list[NodeId]:
@@ -202,7 +202,7 @@ class Collection:
         if not nodes:
             return self._give_up(job, cid)
         repair.asked = asked = nodes.pop(repair.failures % len(nodes))
-        wait_ns = self._router.pace.stretch(FETCH_NS)
+        wait_ns = self._cluster.pace.stretch(FETCH_NS)
         priority = job.row.order.spec.priority
         is_program = cid in job.row.order.spec.cids
         kind = OwnerKind.STANDING_JOB if is_program else OwnerKind.STANDING_RESULT
@@ -219,7 +219,7 @@ class Collection:
         repair = job.repairing[cid]
         if repair.asked is None:
             return []
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         if event.code != "fetch-timeout":
             repair.silent_since = steady
             repair.denials[repair.asked] += event.code in SOURCE_FAULTS
@@ -233,11 +233,11 @@ class Collection:
         """Return when one of a job's repairs is next retried or given up, or None."""
         times = [repair.silent_since + SILENCE_NS for repair in job.repairing.values()]
         times += [repair.retry_at for repair in job.repairing.values() if repair.asked is None]
-        return self._router.steady.mission_time(min(times)) if times else None
+        return self._cluster.steady.mission_time(min(times)) if times else None
 
     def retry(self, job: StandingJob, now: Instant) -> list[Effect]:
         """Retry the repairs that are due, and give up those whose members have stayed silent."""
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         effects: list[Effect] = []
         for cid, repair in list(job.repairing.items()):
             if steady >= repair.silent_since + SILENCE_NS:

@@ -277,10 +277,10 @@ class StandingOrigin:
         order = job.row.order
         if job.row.stopped:
             return StandingStop(order.job)
-        if self._router.directory.is_too_old(node):
+        if self._router.cluster.directory.is_too_old(node):
             return None
         order = replace(order, collected_through=job.members[node].row.collected_through)
-        if self._router.directory.knows(node):
+        if self._router.cluster.directory.knows(node):
             return order
         return replace(order, spec=without_reservations(order.spec))
 
@@ -338,7 +338,7 @@ class StandingOrigin:
         # A member that had stopped had nothing to lose, and 0 only follows a change of release.
         if before.incarnation is None or before.state == "stopped" or not report.incarnation:
             return [member.persist()]
-        name = self._router.directory.name_of(before.node)
+        name = self._router.cluster.directory.name_of(before.node)
         return [member.persist(), Note("standing-reset", {"job": before.job, "member": name})]
 
     def _on_version(
@@ -461,7 +461,7 @@ class StandingOrigin:
             return []
         member.code = ""
         member.uncollected = max(0, member.uncollected - 1)
-        steady = self._router.steady.read(now)
+        steady = self._router.cluster.steady.read(now)
         steady_at = None if steady == now else steady
         result = CollectedResult(job.name, job.last + 1, member.row.node, now, outcome, steady_at)
         effects = self._collection.add(job, result)

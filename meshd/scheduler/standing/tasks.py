@@ -88,7 +88,7 @@ class Tasks:
         self, me: NodeId, router: Router, scheduler: Scheduler, blobs: Blobs, removals: Removals
     ) -> None:
         self._me = me
-        self._router = router
+        self._cluster = router.cluster
         self._scheduler = scheduler
         self._blobs = blobs
         self._removals = removals
@@ -217,7 +217,7 @@ class Tasks:
             failure = _failed(task, code, _damage_message("file or the program"))
             return [*_abort(job), *self._repeat(duty, failure, now)]
         duty.room_code = code
-        duty.start_at = now + self._router.pace.stretch(ROOM_BACKOFF.delay_ns(duty.room_failures))
+        duty.start_at = now + self._cluster.pace.stretch(ROOM_BACKOFF.delay_ns(duty.room_failures))
         duty.room_failures += 1
         # If no result is about to make room, the other files get a turn: theirs may be smaller.
         return self._requeue(duty, job, is_first=duty.uncollected > 0)
@@ -292,7 +292,7 @@ class Tasks:
             duty.queued[task.task] = task
             duty.queued.move_to_end(task.task, last=not duty.starts[task.task])
             return [duty.persist_task(task)]
-        duty.repairing[task.task] = Repair(failure, now + self._router.pace.stretch(REPAIR_NS))
+        duty.repairing[task.task] = Repair(failure, now + self._cluster.pace.stretch(REPAIR_NS))
         # The blob of a removed file stays in the store's cache until its space is needed.
         lookup = [OpenBlob(task.input)] if self._blobs.progress(task.input) is None else []
         return [duty.persist_task(task), *lookup]
@@ -305,7 +305,7 @@ class Tasks:
             if cid in self._blobs.pins:
                 effects += self._queue(duty, duty.repairing.pop(name).failure, now)
             elif repair.until <= now and self._blobs.progress(cid) is not None:
-                repair.until = now + self._router.pace.stretch(REPAIR_NS)
+                repair.until = now + self._cluster.pace.stretch(REPAIR_NS)
             elif repair.until <= now:
                 effects += self._finish(duty, duty.repairing.pop(name).failure, now)
         return effects

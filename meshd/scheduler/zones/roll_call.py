@@ -94,17 +94,17 @@ class RollCalls:
         is_active: bool = True,
     ) -> None:
         self._me = me
-        self._router = router
+        self._cluster = router.cluster
         self._layout = layout
         self._load = load
         self._rng = rng
         self._is_active = is_active
-        self._round_ns = router.pace.stretch(ROUND_NS)
-        lifetime_ns = router.pace.stretch(ZONE_MESSAGE_NS)
+        self._round_ns = router.cluster.pace.stretch(ROUND_NS)
+        lifetime_ns = router.cluster.pace.stretch(ZONE_MESSAGE_NS)
         self._messenger = Messenger(
             me, PacketLabel.ROLL_CALLS, ZONE_PORT, protocols.ZONE, lifetime_ns
         )
-        self.directory = ZoneDirectory(layout, self._messenger, router.pace)
+        self.directory = ZoneDirectory(layout, self._messenger, router.cluster.pace)
         self.liveness = LivenessMap(layout)
         self.aggregator: Aggregator | None = None
         self._linked: dict[NodeId, None] = {}
@@ -163,7 +163,7 @@ class RollCalls:
         return []
 
     def _satellite_of(self, node: NodeId) -> int | None:
-        site = self._router.directory.site(node)
+        site = self._cluster.directory.site(node)
         return site if site is not None and site < self._layout.n_satellites else None
 
     def _schedule_round(self, site: int, now: Instant) -> None:
@@ -174,14 +174,14 @@ class RollCalls:
 
     def _neighbour(self, site: int, step: int, now: Instant) -> NodeId | None:
         """Return the next (1) or previous (-1) satellite of the run, or None at its end."""
-        node = self._router.directory.node_at(site + step)
+        node = self._cluster.directory.node_at(site + step)
         is_in_run = node in self._linked and site + step in self._layout.segment_of(site)
         return node if is_in_run and not self._is_signing_off(node, now) else None
 
     def _is_signing_off(self, node: NodeId | None, now: Instant) -> bool:
         """Return whether a satellite stays out of roll calls, because its outage is near."""
         lead_ns = OUTAGE_ROUNDS * self._round_ns
-        return node is not None and self._router.outages.begins_within(node, now, lead_ns)
+        return node is not None and self._cluster.outages.begins_within(node, now, lead_ns)
 
     def _call(
         self, site: int, tallies: tuple[Tally, ...], versions: tuple[int, ...], now: Instant
@@ -232,7 +232,7 @@ class RollCalls:
             self.aggregator = None
         elif self.aggregator is None:
             district = self._layout.district_of(site)
-            self.aggregator = Aggregator(self._layout, district, self._router.pace)
+            self.aggregator = Aggregator(self._layout, district, self._cluster.pace)
         return self.aggregator
 
     def _answer(

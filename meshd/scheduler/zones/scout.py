@@ -81,6 +81,7 @@ class Scout:
     ) -> None:
         self._ids = PacketIds(me, use, instance=instance)
         self._router = router
+        self._cluster = router.cluster
         self._zones = zones
         self._rng = rng
         self._searches: dict[Hashable, _Search] = {}
@@ -98,14 +99,14 @@ class Scout:
         Call this whenever no known node will do. Those that answer are members a round trip later.
         """
         if placement.nodes:
-            sites = map(self._router.directory.site, placement.nodes)
+            sites = map(self._cluster.directory.site, placement.nodes)
             return [*self.look_up(lambda: (s for s in sites if s is not None), now, placement)]
         if self._zones is None or self._retries_if_due(placement, now) is None:
             return []
         regions = regions_of(placement)
         layout = self._zones.layout
         likely = [s for s in self._likely_sites(now) if layout.runs_jobs(s)]
-        inside = self._router.geometry.sites_inside(regions, likely, (begin, end))
+        inside = self._cluster.geometry.sites_inside(regions, likely, (begin, end))
         inside += self.survey(regions, (begin, end))
         unknown = sorted({site for site in inside if self._is_worth_asking(site, now)})
         spare = self.sample(LOOKUPS_MAX, (), now, unknown)
@@ -130,12 +131,14 @@ class Scout:
         """
         if self._zones is None or (retries := self._retries_if_due(purpose, now)) is None:
             return []
-        oldest = now - self._router.pace.stretch(SEARCH_MEMORY_NS)
+        oldest = now - self._cluster.pace.stretch(SEARCH_MEMORY_NS)
         self._searches = {key: each for key, each in self._searches.items() if each.at > oldest}
         self._asked_at = {site: at for site, at in self._asked_at.items() if at > oldest}
         sites = list(wanted())
         unknown = [site for site in sites if self._is_worth_asking(site, now)]
-        silent = [s for s in sites if s in self._asked_at and not self._router.directory.node_at(s)]
+        silent = [
+            s for s in sites if s in self._asked_at and not self._cluster.directory.node_at(s)
+        ]
         likely = set(self._likely_sites(now) if unknown else ())
         first = [site for site in unknown if site in likely][: LOOKUPS_MAX // 2]
         sites = list(dict.fromkeys([*first, *unknown, *silent]))[:LOOKUPS_MAX]
@@ -145,7 +148,7 @@ class Scout:
 
     def ping(self, sites: Iterable[int], now: Instant) -> list[PayloadOffered]:
         """Return a lookup for each of some sites, which also brings them this node's presence."""
-        lifetime_ns = self._router.pace.stretch(LOOKUP_LIFETIME_NS)
+        lifetime_ns = self._cluster.pace.stretch(LOOKUP_LIFETIME_NS)
         return [
             PayloadOffered(self._ids.next(now), site_address(site), LOOKUP_PORT, b"", lifetime_ns)
             for site in sites
@@ -156,28 +159,28 @@ class Scout:
         last = self._searches.get(purpose)
         if last is None:
             return 0
-        is_futile = last.sites and not any(map(self._router.directory.node_at, last.sites))
+        is_futile = last.sites and not any(map(self._cluster.directory.node_at, last.sites))
         retries = last.retries + 1 if is_futile else 0
-        due_at = last.at + self._router.pace.stretch(SEARCH_BACKOFF.delay_ns(retries))
+        due_at = last.at + self._cluster.pace.stretch(SEARCH_BACKOFF.delay_ns(retries))
         return retries if now >= due_at else None
 
     def _is_worth_asking(self, site: int, now: Instant) -> bool:
         """Return whether a site's node is unknown, is not known to be dead, and was not asked."""
         bits = (self._router.liveness or b"")[site // 8 : site // 8 + 1]
-        is_dead = self._router.geometry.is_satellite(site) and bits and not bits[0] >> site % 8 & 1
+        is_dead = self._cluster.geometry.is_satellite(site) and bits and not bits[0] >> site % 8 & 1
         asked_at = self._asked_at.get(site)
-        memory_ns = self._router.pace.stretch(SEARCH_MEMORY_NS)
+        memory_ns = self._cluster.pace.stretch(SEARCH_MEMORY_NS)
         is_asked = asked_at is not None and now < asked_at + memory_ns
-        return not (is_dead or is_asked or self._router.directory.node_at(site))
+        return not (is_dead or is_asked or self._cluster.directory.node_at(site))
 
     def _likely_sites(self, now: Instant) -> list[int]:
         """Return the sites to which a sample of the known satellites have links."""
         if self._likely[0] != now:
-            directory = self._router.directory
+            directory = self._cluster.directory
             satellites = map(directory.satellite, directory.members)
             known = sorted(site for site in satellites if site is not None)
             sites = self._rng.sample(known, min(CRAWLED_MAX, len(known)))
-            peers_of = self._router.geometry.peers_of
+            peers_of = self._cluster.geometry.peers_of
             self._likely = now, [peer for site in sites for peer in peers_of(site, now)]
         return self._likely[1]
 
@@ -205,7 +208,7 @@ class Scout:
         for first in self._rng.sample(range(stride), min(stride, SURVEYS_MAX)):
             if len(inside) < LOOKUPS_MAX:
                 sites = working[first::stride].tolist()
-                inside += self._router.geometry.sites_inside(regions, sites, instants)
+                inside += self._cluster.geometry.sites_inside(regions, sites, instants)
         return sorted(inside)
 
     def choose_districts(

@@ -14,10 +14,10 @@ import trio
 from meshd.apps.tunnels import saved_forwards
 from meshd.apps.tunnels.schema import ExposeRequest, ForwardRequest, SaveForwardsRequest
 from meshd.apps.tunnels.splice import reset_on_close
+from meshd.cluster.tolerances import PROMPT
 from meshd.daemon.applications import streams
 from meshd.daemon.daemon import Daemon
 from meshd.host.config import Config
-from meshd.routing.tolerances import PROMPT
 from protocols.errors import MeshError
 from tests import patience
 from tests.apps.tunnels.tunnel_ports import port_of

@@ -13,11 +13,11 @@ import trio
 
 from meshd.apps.tunnels.schema import ExposeRequest, ForwardRequest, ProxyRequest
 from meshd.apps.tunnels.tunnel_exit import EXPOSURES_MAX
+from meshd.cluster.tolerances import PROMPT
 from meshd.core import PayloadOffered
 from meshd.daemon.applications import streams
 from meshd.daemon.daemon import Daemon
 from meshd.host.config import Config
-from meshd.routing.tolerances import PROMPT
 from protocols.errors import MeshError
 from protocols.serve import HEARTBEAT, HEARTBEAT_REPLY
 from protocols.stream import Target

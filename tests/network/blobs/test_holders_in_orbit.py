@@ -6,11 +6,11 @@ from itertools import accumulate
 
 import pytest
 
+from meshd.cluster.directory import Directory
 from meshd.core import BlobFailed, BlobUnwanted, BlobWanted
 from meshd.network.blobs import referrals
 from meshd.network.blobs.blobs import AWAITED_NS
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.routing.directory import Directory
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid
 from sim.invariants.leftovers import owner_counts

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 import protocols
 from meshd.base.waits import REAL_TIME
+from meshd.cluster.local_health import HOPS, PROMPT_NS, WAKES, LocalHealth
 from meshd.core import Note, PayloadAccepted, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.network.forwarding.batching import (
     FULL_BYTES,
@@ -17,7 +18,6 @@ from meshd.network.forwarding.batching import (
     SMALL_BYTES,
     PayloadBatcher,
 )
-from meshd.routing.local_health import HOPS, PROMPT_NS, WAKES, LocalHealth
 from protocols.bounds import PARCEL_PARTS_MAX
 from protocols.forward import Accepted, Packet, Parcel, Undelivered
 from protocols.priority import Priority

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 import protocols
+from meshd.cluster import clocks
 from meshd.core import FrameReceived, PayloadArrived, SendFrame
-from meshd.routing import clocks
 from protocols.forward import Accepted, Hop, Packet, Refused
 from protocols.link import Heartbeat
 from protocols.types import MILLISECOND, SECOND, LinkId

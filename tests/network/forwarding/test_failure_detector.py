@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshd.cluster.local_health import NEAR, PROMPT_NS, WAKES, LocalHealth
 from meshd.network.forwarding.failure_detector import (
     HEARTBEAT_NS,
     HEARTBEATS,
     FailureDetector,
     HandshakeResult,
 )
-from meshd.routing.local_health import NEAR, PROMPT_NS, WAKES, LocalHealth
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
 from tests.routing.late_timers import overload
 

@@ -7,6 +7,7 @@ from random import Random
 import msgspec
 import pytest
 
+from meshd.cluster.steady_clock import PROBATION_NS, SteadyClock
 from meshd.core import (
     Effect,
     LinkReady,
@@ -24,7 +25,6 @@ from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.saved_statements import SAVED_ROW
-from meshd.routing.steady_clock import PROBATION_NS, SteadyClock
 from protocols.certificate import Revocations
 from protocols.gossip import Have, Held
 from protocols.outage import OutageSchedule, PlannedOutage

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from meshd.cluster.local_health import LocalHealth
 from meshd.network.gossip.want_list import WantList
-from meshd.routing.local_health import LocalHealth
 from protocols.types import SECOND, NodeId
 from tests.routing.late_timers import overload
 

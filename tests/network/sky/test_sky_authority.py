@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
+from meshd.cluster.retirements import retirements_in
 from meshd.core import HeldVersion, RecordsLoaded
 from meshd.core.trust.certificates import seal
 from meshd.core.trust.policy import Operator, TrustPolicy
@@ -21,7 +22,6 @@ from meshd.orbits.sky.elements import Elements
 from meshd.orbits.sky.propagate import Sgp4
 from meshd.orbits.sky.sky import sky_from_parts
 from meshd.orbits.sky.versions import SkyVersion, sky_with_versions
-from meshd.routing.retirements import retirements_in
 from protocols.certificate import CertificateRevocation, SignedCertificate, decode_certificate
 from protocols.cid import cid_of
 from protocols.errors import MeshError

@@ -11,6 +11,7 @@ import pytest
 import trio
 
 from meshd.base.waits import REAL_TIME
+from meshd.cluster.directory import Directory
 from meshd.core import PayloadArrived
 from meshd.daemon.applications import streams
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
@@ -18,7 +19,6 @@ from meshd.daemon.laboratory import Laboratory
 from meshd.host.adapters.timeouts import real_now
 from meshd.network.streams import admission
 from meshd.orbits.geometry import PlanGeometry
-from meshd.routing.directory import Directory
 from protocols.errors import MeshError
 from protocols.stream import STREAM, Retry, Segment, StreamMessage, Target
 from protocols.types import NodeId

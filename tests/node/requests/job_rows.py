@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock
 
 import msgspec
 
+from meshd.cluster.directory import Directory
 from meshd.core import JobRetried
 from meshd.core.answers import RequestRefusal
 from meshd.core.job_requests import RunsInspection, StartPrediction, WorkerSubmission
@@ -20,7 +21,6 @@ from meshd.node.requests import (
     job_retry,
     job_submission,
 )
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
 from protocols.features import NODE_FEATURES, SANDBOX

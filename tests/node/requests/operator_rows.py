@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 from msgspec import msgpack
 
+from meshd.cluster.directory import Directory
 from meshd.core.operator_requests import (
     AskService,
     CancelOutages,
@@ -21,7 +22,6 @@ from meshd.core.operator_requests import (
 )
 from meshd.daemon.node_names import NodeNames
 from meshd.node.requests import services, standing
-from meshd.routing.directory import Directory
 from protocols.errors import ProtocolError
 from protocols.jobspec import Limits, OutputsOf, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
@@ -258,14 +258,14 @@ async def outage_of_a_century(mesh):
 
 @row("outages-full", "cancel one first")
 async def too_many_outages(mesh):
-    mesh.patch("meshd.routing.outages.OUTAGES_MAX", 1)
+    mesh.patch("meshd.cluster.outages.OUTAGES_MAX", 1)
     done(await plan(mesh))
     return await plan(mesh, in_s=7_200)
 
 
 @row("bad-outage", "ignores the outages of a")
 async def outages_of_too_many_nodes(mesh):
-    mesh.patch("meshd.routing.outages.SCHEDULES_MAX", 0)
+    mesh.patch("meshd.cluster.outages.SCHEDULES_MAX", 0)
     return await plan(mesh)
 
 

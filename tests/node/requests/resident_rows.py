@@ -3,9 +3,9 @@
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from meshd.cluster.directory import Directory
 from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.node.requests import residents
-from meshd.routing.directory import Directory
 from meshd.scheduler.residents import origin
 from meshd.scheduler.residents.member import ResidentMember
 from protocols.jobspec import JobSpec, PlacementSpec, ResidentSpec, ShardSpec

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 import protocols
+from meshd.cluster.directory import Directory
 from meshd.core import BlobWanted, PayloadArrived, StopShard
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.holder.shard_reports import ACCEPT_DELAY_NS
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy

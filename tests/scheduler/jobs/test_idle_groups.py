@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from meshd.routing.directory import Directory
+from meshd.cluster.directory import Directory
 from meshd.scheduler.jobs.guardian import guardian_needs, idle_groups, replica_table, replicator
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.replication.leader import SUSPENDED

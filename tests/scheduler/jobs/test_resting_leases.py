@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from meshd.routing.directory import Directory
+from meshd.cluster.directory import Directory
 from meshd.scheduler.jobs.timing import RESTING_LEASE_NS
 from protocols.jobspec import Limits, PlacementSpec
 from protocols.types import MINUTE, SECOND

@@ -11,10 +11,10 @@ from itertools import combinations
 import pytest
 
 from meshd.client import Job
+from meshd.cluster.tolerances import STEADY
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import STEADY
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement import replicas

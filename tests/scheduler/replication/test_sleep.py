@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.cluster.directory import Directory
 from meshd.core import DrainChanged, JobCancelled, TrustRevoked
 from meshd.core.service_calls import ServiceCalled
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.guardian.idle_groups import QUIESCE_FROM, IdleGroups
 from meshd.scheduler.replication import sleep
 from meshd.scheduler.replication.sleep import SLEEP_MAX_NS, GroupSleep

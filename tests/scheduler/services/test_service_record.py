@@ -9,10 +9,10 @@ import msgspec
 import pytest
 from msgspec import msgpack
 
+from meshd.cluster.directory import Directory
 from meshd.core import ShardFinished
 from meshd.core.service_calls import ServiceCalled
 from meshd.node.stored_rows import check_rows
-from meshd.routing.directory import Directory
 from meshd.scheduler.services.guarded.outcomes import (
     PART_IDS,
     REQUEST_IDS_MAX,

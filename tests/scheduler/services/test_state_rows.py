@@ -6,8 +6,8 @@ from itertools import combinations
 
 import pytest
 
+from meshd.cluster.directory import Directory
 from meshd.network.blobs.pins import PinSet
-from meshd.routing.directory import Directory
 from meshd.scheduler.services.guarded.state_rows import WRITE_BEHIND_NS
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of

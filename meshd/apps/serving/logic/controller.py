@@ -22,8 +22,8 @@ from meshd.apps.serving.logic.assignments import NEARER_NS, Handover, ReplicaAss
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
 from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.base.waits import Pace
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.network.forwarding.liveness import Liveness
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.placement.eligibility import FailedNodes
 from meshd.scheduler.placement.succession import Place
 from protocols.bounds import TEXT_MAX

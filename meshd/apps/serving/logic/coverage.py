@@ -12,9 +12,9 @@ from typing import TypeAlias
 
 from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.apps.serving.logic.proximity import Proximity
+from meshd.cluster.tolerances import NO_WAIT, TRANSFER
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.routing.router import Router
-from meshd.routing.tolerances import NO_WAIT, TRANSFER
 from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import (
@@ -84,13 +84,14 @@ class CoverageReader:
     ) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._loads = loads
         self.finder = PassFinder(router, policy)
 
     @property
     def reaches_all(self) -> bool:
         """Whether every live satellite counts as reachable, as it does in a lattice."""
-        return self._router.geometry.is_lattice
+        return self._cluster.geometry.is_lattice
 
     def rules(self, constraints: ModelConstraints, places: Sequence[Place]) -> HostRules:
         """Return the rules that apply a model's constraints to the nodes that this reader sees."""
@@ -98,7 +99,7 @@ class CoverageReader:
 
     def hosts(self, named: Sequence[NodeId]) -> list[NodeId]:
         """Return the nodes that can host a replica, among the `named` ones if there are any."""
-        return [node for node in named or self._router.directory.members if self.is_able(node)]
+        return [node for node in named or self._cluster.directory.members if self.is_able(node)]
 
     def coverage(self, place: Place, is_allowed: IsAllowed, now: Instant) -> PlaceCoverage:
         """Return the reachable nodes that can serve a place and are allowed to.
@@ -115,7 +116,9 @@ class CoverageReader:
         delays = router.peek_delays_from(centre, now)
         able = (node for node in delays.nearest() if self.is_able(node) and is_allowed(node))
         near = list(islice(able, NEAREST_MAX))
-        near = [node for node in near if router.directory.satellite(node) is not None] or near
+        near = [
+            node for node in near if router.cluster.directory.satellite(node) is not None
+        ] or near
         nodes = [node for node in (*near, *passes) if node in delays]
         passes = {node: spans for node, spans in passes.items() if node in delays}
         return PlaceCoverage(passes, {node: delays[node] for node in nodes})
@@ -127,7 +130,7 @@ class CoverageReader:
 
     def has_candidates(self, sites: Sequence[int], coverage: PlaceCoverage, count: int) -> bool:
         """Return whether the nodes of at least `count` of some sites can serve a place."""
-        nodes = map(self._router.directory.node_at, sites)
+        nodes = map(self._cluster.directory.node_at, sites)
         return sum(node in coverage.passes for node in nodes) >= count
 
     def among(self, nodes: Sequence[NodeId], is_allowed: IsAllowed) -> PlaceCoverage:
@@ -142,7 +145,7 @@ class CoverageReader:
         That is so during a predicted pass and just before it, unless the node is suspected.
         """
         router = self._router
-        if node in router.directory.suspects or not router.awaits_pass(node, now):
+        if node in router.cluster.directory.suspects or not router.awaits_pass(node, now):
             return False
         return not all(router.predicts_gap(node, at) for at in (now, now + TRANSFER.limit_ns))
 
@@ -154,15 +157,15 @@ class CoverageReader:
 
     def is_drained(self, node: NodeId | None) -> bool:
         """Return whether a node has announced that it is drained, or is about to have an outage."""
-        return self._router.outages.is_leaving(node) or is_drained(self._router, node)
+        return self._cluster.outages.is_leaving(node) or is_drained(self._router, node)
 
     def is_able(self, node: NodeId) -> bool:
         """Return whether a node can host a replica: it is alive and recent, and offers slots."""
-        member = self._router.directory.members.get(node)
-        if member is None or node in self._router.directory.suspects:
+        member = self._cluster.directory.members.get(node)
+        if member is None or node in self._cluster.directory.suspects:
             return False
-        if self._router.outages.is_leaving(node) or self._router.directory.is_too_old(node):
+        if self._cluster.outages.is_leaving(node) or self._cluster.directory.is_too_old(node):
             return False
         idle = member.presence.idle
         offers = idle is not None and offers_kind(idle, "onnx", is_own=node == self._me)
-        return offers and self._router.directory.supports(node, abilities.BYTE_STREAMS)
+        return offers and self._cluster.directory.supports(node, abilities.BYTE_STREAMS)

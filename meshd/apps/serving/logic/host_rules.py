@@ -43,7 +43,7 @@ class HostRules:
         loads: LoadTable,
     ) -> None:
         self._constraints = constraints
-        self._router = router
+        self._cluster = router.cluster
         self._loads = loads
         self._checks = PlacementConstraints(router)
         is_free = constraints.accelerator == ANY_ACCELERATOR
@@ -57,14 +57,14 @@ class HostRules:
 
     def permanent_refusal(self, node: NodeId) -> str:
         """Return why a node may not hold the model wherever it is, or "" if it may."""
-        directory = self._router.directory
+        directory = self._cluster.directory
         if not directory.knows(node) and self._constraints.accelerator != ANY_ACCELERATOR:
             return self._fixed_check(node) or "its accelerators are not known here"
         return self._fixed_check(node)
 
     def refusal(self, node: NodeId, now: Instant) -> str:
         """Return why a node may not host a replica now, or "" if it may or is unknown."""
-        if node not in self._router.directory.members:
+        if node not in self._cluster.directory.members:
             return ""
         position_reason = self._checks.position_reason
         outside = [position_reason(region, node, now, now) for region in self._regions]
@@ -96,7 +96,7 @@ class HostRules:
 
     def explain(self, nodes: Iterable[NodeId], refusal: Callable[[NodeId], str]) -> str:
         """Return the names of the first few nodes that `refusal` rules out, with the reasons."""
-        members = self._router.directory.members
+        members = self._cluster.directory.members
         reasons = ((members[n].presence.name or n, refusal(n)) for n in nodes if n in members)
         refused = (f"{name}: {reason}" for name, reason in reasons if reason)
         return "; ".join(islice(refused, REFUSALS_SHOWN_MAX))

@@ -43,7 +43,7 @@ class Proximity:
         Args:
             stays: The time at which each candidate leaves the radius.
         """
-        site_of = self.router.directory.satellite
+        site_of = self.router.cluster.directory.satellite
         by_site = {site: stays[node] for node in stays if (site := site_of(node)) is not None}
         lowest = self._lowest(self._linked(by_site, at), at)
         return {node: until for node, until in stays.items() if site_of(node) in lowest}
@@ -54,7 +54,7 @@ class Proximity:
             return []
         assert self.place.region is not None
         in_view = self.finder.survey(self._view, at)
-        inside = self.router.geometry.sites_inside([self.place.region], in_view, [at])
+        inside = self.router.cluster.geometry.sites_inside([self.place.region], in_view, [at])
         passes = self.finder.site_passes(self.place, inside, self.now)
         stays = {site: end for site in passes for begin, end in passes[site] if begin <= at < end}
         stays = self._linked(stays, at)
@@ -84,6 +84,8 @@ class Proximity:
             return []
         enough_ns = STAY_SHARE * (max(stays.values()) - at)
         sites = np.array([site for site, until in stays.items() if until - at >= enough_ns])
-        positions = self.router.geometry.positions_km(sites, np.full(sites.size, at, np.int64))
+        positions = self.router.cluster.geometry.positions_km(
+            sites, np.full(sites.size, at, np.int64)
+        )
         altitudes_km = np.linalg.norm(positions, axis=1) - EARTH_MEAN_RADIUS_KM
         return list(sites[altitudes_km <= ALTITUDE_TOLERANCE * altitudes_km.min()].tolist())

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from msgspec import UNSET
 
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import Effect
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants

@@ -90,7 +90,7 @@ class ShardBatcher:
             job.on_batch(each.node, size)
             room = min(
                 2 * size - job.unfinished[each.node],
-                size if self.router.directory.knows(each.node) else 1,
+                size if self.router.cluster.directory.knows(each.node) else 1,
             )
             free = (
                 number

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import cache
 from itertools import islice
 
-from meshd.routing.outages import FOREVER
+from meshd.cluster.outages import FOREVER
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -59,7 +59,7 @@ class Conditions:
         self._queues = QueueForecast(router, loads, self._leased, own, slots, now)
         self._waits_on = cache(self._queues.waits_on)
         self._passes = cache(
-            lambda sink: PassForecast(Forecast(router.directory.me, sink, router, now))
+            lambda sink: PassForecast(Forecast(router.cluster.directory.me, sink, router, now))
         )
         self._deferred = cache(self._find_deferred)
         self._outage = cache(self._find_outage)
@@ -175,7 +175,7 @@ class Conditions:
 
     def _find_outage(self, name: JobId, stage: int) -> Wait | None:
         """Return the wait for the first node that may run a job's stage after its outage."""
-        outages = self._router.outages
+        outages = self._router.cluster.outages
         if not outages.schedules:
             return None
         spec = self._coordinator.store.jobs[name].row.spec

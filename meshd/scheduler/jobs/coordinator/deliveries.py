@@ -52,12 +52,13 @@ class Deliveries:
         checkpoints: Checkpoints,
     ) -> None:
         self._router = router
+        self._cluster = router.cluster
         self._loads = loads
         self._store = store
         self._grants = grants
         self._checkpoints = checkpoints
-        self._me = me = router.directory.me
-        lifetime_ns = router.pace.stretch(MESSAGE_LIFETIME_NS)
+        self._me = me = router.cluster.directory.me
+        lifetime_ns = router.cluster.pace.stretch(MESSAGE_LIFETIME_NS)
         self._files: Messenger[FileMessage] = Messenger(
             me, PacketLabel.PUBLISH_REQUESTS, FILE_PORT, FILE, lifetime_ns
         )
@@ -85,9 +86,9 @@ class Deliveries:
         shard = job.shard_of(number)
         assert row.output is not None and row.holder is not None
         trip_ns = self._loads.trip_ns(job.sink, now)
-        patience_ns = DELIVERY_NS + self._router.local_health.allowance_ns
-        patience_ns += self._router.directory.commit_delay_ns(job.sink)
-        progress.follow_sink(is_sick=self._router.directory.is_sick(job.sink))
+        patience_ns = DELIVERY_NS + self._cluster.local_health.allowance_ns
+        patience_ns += self._cluster.directory.commit_delay_ns(job.sink)
+        progress.follow_sink(is_sick=self._cluster.directory.is_sick(job.sink))
         is_announced = progress.is_pending(trip_ns, patience_ns, now)
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []
@@ -130,7 +131,7 @@ class Deliveries:
         """Ask a row's holder to publish its files, unless a request may still be on its way."""
         row = job.shards[number]
         progress = job.announcements.of(number)
-        gap_ns = self._router.pace.stretch(ANSWER_GAP_NS)
+        gap_ns = self._cluster.pace.stretch(ANSWER_GAP_NS)
         if row.holder is None or (
             progress.asked_at is not None and now < progress.asked_at + gap_ns
         ):

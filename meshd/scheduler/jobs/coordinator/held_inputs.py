@@ -40,7 +40,7 @@ class HeldInputs:
 
     def __init__(self, context: NodeContext) -> None:
         self._blob_holders = context.blob_holders
-        self._router = context.router
+        self._cluster = context.cluster
         self._absences = context.absences
         self._awaited_since: dict[NodeId, Instant] = {}
         """The steady time at which the wait for each dead holder began."""
@@ -86,7 +86,7 @@ class HeldInputs:
 
         Only those lists show where copies are, and a node that has taken a job over may have none.
         """
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         if steady < self._next_search_at:
             return []
         inputs = held_inputs_of(job.spec_of(number))
@@ -126,7 +126,7 @@ class HeldInputs:
         spec = job.row.spec
         deadline_ns = round(spec.deadline_s * SECOND)
         patience_ns = absences.patience_ns(AwaitedRole.INPUT_HOLDER, holder, now, deadline_ns)
-        fetches_ns = self._router.pace.stretch(spec.failures_max * FETCH_NS)
+        fetches_ns = self._cluster.pace.stretch(spec.failures_max * FETCH_NS)
         is_patient = waited_ns < max(patience_ns, fetches_ns)
         if not may_take_output(job.row, job.shard_of(number)):
             return is_patient and not absences.is_lost(holder, now)
@@ -135,7 +135,7 @@ class HeldInputs:
 
     def _count_wait(self, holder: NodeId, now: Instant, *, is_excused: bool) -> Duration:
         """Return how long a holder has been awaited since its latest death or its latest excuse."""
-        steady = self._router.steady
+        steady = self._cluster.steady
         since = self._awaited_since.get(holder)
         missed_since = self._absences.availability(holder, now).missed_since or 0
         if since is None or is_excused or steady.mission_time(since) < missed_since:
@@ -157,7 +157,7 @@ class HeldInputs:
     def describe_loss(self, job: ActiveJob, number: int) -> str:
         """Return the message of a shard that fails with `HOLDER_GONE`, which names its file."""
         held = self._lost_inputs(job, number)[0]
-        holder = self._router.directory.name_of(held.node)
+        holder = self._cluster.directory.name_of(held.node)
         file = describe_input(job.row, job.shard_of(number), held.cid)
-        absence = self._router.directory.describe_absence(held.node)
+        absence = self._cluster.directory.describe_absence(held.node)
         return f"{file} is only on {holder}, which {absence}"

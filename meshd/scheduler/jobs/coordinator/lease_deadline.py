@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from meshd.cluster.tolerances import PROMPT
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PROMPT
 from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_EXTENSION_NS, QUIET_REVIEW_NS
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -73,6 +73,7 @@ class LeaseDeadlines:
     def __init__(self, me: NodeId, router: Router, loads: LoadTable) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._loads = loads
         self._known: tuple[Instant, dict[tuple[NodeId, Duration], Instant]] = (0, {})
         self._rates = RouteRates(me, router)
@@ -119,8 +120,8 @@ class LeaseDeadlines:
         It is scaled by the speed of mission time. While this machine is overloaded it is extended
         by up to a factor of two, a limit that lets the holder still renew in time afterwards.
         """
-        usual_ns = self._router.pace.stretch(usual_ns)
-        return usual_ns + min(usual_ns, self._router.local_health.slack_ns)
+        usual_ns = self._cluster.pace.stretch(usual_ns)
+        return usual_ns + min(usual_ns, self._cluster.local_health.slack_ns)
 
     def renewal_due_at(self, node: NodeId, patience_ns: Duration, now: Instant) -> Instant:
         """Return the time at which a lease granted or extended now expires without a renewal.
@@ -134,9 +135,9 @@ class LeaseDeadlines:
         deadlines = self._known[1]
         if (node, patience_ns) not in deadlines:
             trip_ns = self._loads.trip_ns(node, now)
-            slack_ns = self._router.local_health.slack_ns
-            commits_ns = self._router.directory.commit_delay_ns(node)
-            wait_ns = self._router.pace.stretch(patience_ns + commits_ns) + 2 * slack_ns
+            slack_ns = self._cluster.local_health.slack_ns
+            commits_ns = self._cluster.directory.commit_delay_ns(node)
+            wait_ns = self._cluster.pace.stretch(patience_ns + commits_ns) + 2 * slack_ns
             wait_ns += self.thin_allowance_ns(node, now)
             leaves_at = now + trip_ns + wait_ns
             route = self._router.predict(node, self._me, leaves_at)
@@ -151,7 +152,7 @@ class LeaseDeadlines:
 
     def presence_of(self, node: NodeId) -> Instant:
         """Return the issue time of a node's latest presence, or 0 if the node is unknown."""
-        member = self._router.directory.members.get(node)
+        member = self._cluster.directory.members.get(node)
         return member.issued_at if member else 0
 
     def quiet_presence(self, node: NodeId, now: Instant) -> Instant | None:
@@ -168,17 +169,17 @@ class LeaseDeadlines:
         Args:
             presence_at: The presence to which the lease is tied, as `quiet_presence` gave it.
         """
-        router = self._router
+        cluster = self._cluster
         if self._loads.gaps.presence_if_in_contact(node, now) != presence_at:
             return 0
-        health = router.local_health
-        limit = max(renewed_at, health.stalled_at) + router.pace.stretch(LONG_LEASE_NS)
-        until = min(limit, now + router.pace.stretch(QUIET_EXTENSION_NS))
+        health = cluster.local_health
+        limit = max(renewed_at, health.stalled_at) + cluster.pace.stretch(LONG_LEASE_NS)
+        until = min(limit, now + cluster.pace.stretch(QUIET_EXTENSION_NS))
         return until + 2 * (self._loads.trip_ns(node, now) + health.slack_ns)
 
     def quiet_review_at(self, now: Instant) -> Instant:
         """Return the time of the next review of quiet leases, which all share one timer event."""
-        interval_ns = self._router.pace.stretch(QUIET_REVIEW_NS)
+        interval_ns = self._cluster.pace.stretch(QUIET_REVIEW_NS)
         return now + interval_ns - now % interval_ns
 
     def may_be_held_up(self, node: NodeId, presence_at: Instant, count: int, now: Instant) -> bool:
@@ -201,11 +202,11 @@ class LeaseDeadlines:
 
         A gap may lie wholly between one renewal and the expiry, where `renewal_due_at` misses it.
         """
-        left_at = now - self._router.pace.stretch(2 * SECOND)
+        left_at = now - self._cluster.pace.stretch(2 * SECOND)
         route = self._router.predict(node, self._me, left_at)
         if route is None or route.arrive > now:
             return False
-        return PROMPT.stretched(self._router.pace).is_gap(route.wait_ns)
+        return PROMPT.stretched(self._cluster.pace).is_gap(route.wait_ns)
 
     def has_just_stalled(self, now: Instant) -> bool:
         """Return whether this node was paused or held up too recently to judge a lease.
@@ -213,21 +214,21 @@ class LeaseDeadlines:
         A holder must not lose its lease if this node had no chance to hear its renewals, or if its
         offer has waited for a commit. A forward step of the clock looks like a pause.
         """
-        health = self._router.local_health
+        health = self._cluster.local_health
         stalled_at = max(health.stalled_at, health.commit_late_at(now))
-        return 0 < stalled_at > now - self._router.pace.stretch(LEASE_NS // 2)
+        return 0 < stalled_at > now - self._cluster.pace.stretch(LEASE_NS // 2)
 
     def may_be_backlogged(self, renewed_at: Instant, lease_ns: Duration, now: Instant) -> bool:
         """Return whether overload of this node can explain why a renewal is overdue.
 
         This is asked at the expiry, because a job's own offers may be what causes the overload.
         """
-        allowance_ns = self._router.local_health.allowance_ns
+        allowance_ns = self._cluster.local_health.allowance_ns
         return allowance_ns > 0 and now < renewed_at + self.lease_ns(lease_ns) + allowance_ns
 
     def review_at(self, due_at: Instant, now: Instant) -> Instant:
         """Return when to predict a distant expiry again. That is rare while nothing has failed."""
-        usual_ns = self._router.pace.stretch(LEASE_REVIEW_NS)
+        usual_ns = self._cluster.pace.stretch(LEASE_REVIEW_NS)
         if due_at - now <= 2 * usual_ns or self._router.has_failures:
             return now + usual_ns
         return (now + due_at) // 2

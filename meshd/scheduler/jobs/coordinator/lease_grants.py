@@ -189,7 +189,7 @@ class LeaseGrants:
         former = job.claims.former[shard].get(node)
         if former is None or not former.is_awaited or self._loads.gaps.arrival(node, now):
             return False
-        if shard not in job.gangs and self._router.directory.knows(node):
+        if shard not in job.gangs and self._router.cluster.directory.knows(node):
             return False
         job.claims.former[shard][node] = former._replace(is_awaited=False)
         due_at = now + self._claim_window_ns(job, shard)
@@ -255,10 +255,12 @@ class LeaseGrants:
             is_turn=job.name in self._store.service_turns or None,
             quiet_presence=job.watches[shard].quiet_presence,
         )
-        if self._router.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
+        if self._router.cluster.geometry.is_lattice and (
+            regions := regions_of(job.row.spec.placement)
+        ):
             # The holder discards the shard before it leaves, however late the shard has started.
-            site = self._router.directory.site(node)
-            leaves_at = self._router.geometry.stays_until(site, regions, now, job.deadline)
+            site = self._router.cluster.directory.site(node)
+            leaves_at = self._router.cluster.geometry.stays_until(site, regions, now, job.deadline)
             offer = replace(offer, ends_at=leaves_at)
         if holder := job.spec_of(shard).held_by:
             held = replace(offer.inputs[0], node=self._held_inputs.source(job, shard) or holder)
@@ -292,7 +294,7 @@ class LeaseGrants:
         if not leaders or job.split is not None:
             return []
         holders = dict.fromkeys(row.holder for _, row in job.rows_held() if row.holder)
-        known = filter(self._router.directory.knows, holders)
+        known = filter(self._router.cluster.directory.knows, holders)
         return [self.messenger.send(node, NewGuardians(job.name, leaders), now) for node in known]
 
     def hand_over(self, job: ActiveJob, now: Instant) -> list[Effect]:
@@ -317,7 +319,7 @@ class LeaseGrants:
         """
         if is_task(job.name):
             return TASK_LEASE_NS
-        is_long = self._router.local_health.is_overloaded or self._is_long(job, shard)
+        is_long = self._router.cluster.local_health.is_overloaded or self._is_long(job, shard)
         return LONG_LEASE_NS if is_long else lease_length_ns(lot.work_ns)
 
     def _is_long(self, job: ActiveJob, shard: int) -> bool:
@@ -345,7 +347,7 @@ class LeaseGrants:
         lease_ns = max(LEASE_NS, watch.lease_ns) if row.phase is Phase.FINISHED else watch.lease_ns
         if watch.resting_presence is not None:
             lease_ns = self.resting.lease_ns(row.holder, watch.resting_presence)
-        if watch.overdue_count and self._router.pace.stretch(lease_ns) < OVERDUE_NS:
+        if watch.overdue_count and self._router.cluster.pace.stretch(lease_ns) < OVERDUE_NS:
             lease_ns = OVERDUE_NS
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
@@ -354,7 +356,7 @@ class LeaseGrants:
         is_quiet = watch.quiet_presence is not None and row.phase is Phase.HELD
         if (
             is_quiet
-            and self._router.directory.presence_at(row.holder) == watch.quiet_presence
+            and self._router.cluster.directory.presence_at(row.holder) == watch.quiet_presence
             and due_at < review_at
         ):
             review_at = self._deadlines.quiet_review_at(now)
@@ -386,7 +388,7 @@ class LeaseGrants:
     def _claim_window_ns(self, job: ActiveJob, shard: int) -> Duration:
         """Return a time within which any node that holds a shard renews its lease."""
         window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
-        return self._router.pace.stretch(window_ns)
+        return self._router.cluster.pace.stretch(window_ns)
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
         """Hold back the shards whose holders from before a restart are behind a gap or a thin link.
@@ -586,7 +588,9 @@ class LeaseGrants:
         """Record a setback, and blame an outage of the holder if one came since it last renewed."""
         holder = job.shards[shard].holder
         assert holder is not None
-        stops_at = self._router.outages.work_ends_at(holder, job.watches[shard].renewed_at or now)
+        stops_at = self._router.cluster.outages.work_ends_at(
+            holder, job.watches[shard].renewed_at or now
+        )
         is_planned = stops_at is not None and stops_at <= now
         job.set_back(shard, Setback(cause, holder, OUTAGE if is_planned else code, now))
 
@@ -623,7 +627,7 @@ class LeaseGrants:
         self, job: ActiveJob, shard: int, holder: NodeId, epoch: int, now: Instant
     ) -> list[Effect]:
         """Have a former holder drop a shard that still waits, unless it needs work for a gap."""
-        keeps_runs = self._router.directory.knows(holder)
+        keeps_runs = self._router.cluster.directory.knows(holder)
         if not keeps_runs or self._deadlines.is_intermittent(holder, now):
             return []
         return [self.messenger.send(holder, Release(job.name, shard, epoch, UNLESS_BEGUN), now)]
@@ -664,7 +668,7 @@ class LeaseGrants:
                 effects += self._end_lease(job, shard, row.holder, "delivered", now)
                 by_holder.setdefault(row.holder, []).append((shard, row.epoch))
         for holder, leases in by_holder.items():
-            is_known = self._router.directory.knows(holder)
+            is_known = self._router.cluster.directory.knows(holder)
             size = BATCH_SHARDS_MAX if is_known else 1
             for at in range(0, len(leases), size):
                 first, *more = leases[at : at + size]
@@ -705,7 +709,7 @@ class LeaseGrants:
         for shard in gang:
             waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
             if waits and stages.may_begin(job, shard):
-                if stages.crosses_ground_link(job, shard, self._router.directory):
+                if stages.crosses_ground_link(job, shard, self._router.cluster.directory):
                     effects += self.reclaim(job, shard, "moved", now)
                     continue
                 job.watches[shard].on_fed()

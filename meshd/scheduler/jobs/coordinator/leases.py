@@ -11,11 +11,11 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
+from meshd.cluster.blob_traffic import total_traffic
 from meshd.core import Effect, ReportJob
 from meshd.core.files import FILES_DISCARDED_NOTE, UPSTREAM_MISSING
 from meshd.core.storage import DAMAGED
 from meshd.network.context import NodeContext
-from meshd.routing.blob_traffic import total_traffic
 from meshd.scheduler.jobs.coordinator import offers, verification
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.deliveries import Deliveries

@@ -16,8 +16,8 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from meshd.cluster.directory import Directory
 from meshd.core import Effect
-from meshd.routing.directory import Directory
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.action_cache import action_cache, may_lack_input_name
@@ -64,8 +64,8 @@ class Reuse:
         scout: Scout,
         ownership: Ownership,
     ) -> None:
-        self._directory = router.directory
-        self._pace = router.pace
+        self._directory = router.cluster.directory
+        self._pace = router.cluster.pace
         self._gaps = gaps
         self._store = store
         self._replicator = replicator

@@ -36,6 +36,7 @@ class SinkFailover:
     ) -> None:
         self._me = context.me
         self._router = context.router
+        self._cluster = context.cluster
         self._absences = context.absences
         self._store = store
         self._deliveries = deliveries
@@ -88,7 +89,7 @@ class SinkFailover:
         """Return whether a sink has no route, and no later contact can be expected to bring one."""
         if availability.has_route:
             return False
-        has_site = self._router.directory.site(sink) is not None
+        has_site = self._cluster.directory.site(sink) is not None
         is_expected = availability.state is Reachability.EXPECTED and has_site
         return not is_expected or self._absences.is_dead(sink)
 
@@ -99,7 +100,7 @@ class SinkFailover:
         """
         if job.sink == self._me or not _is_overdue(job, now):
             return None
-        is_avoided = self._router.outages.is_avoided(job.sink, now, by_laser=False)
+        is_avoided = self._cluster.outages.is_avoided(job.sink, now, by_laser=False)
         if is_avoided or not self._is_unwatched(job.sink, now):
             job.announcements.excuse_sink(now)
             return None
@@ -112,9 +113,9 @@ class SinkFailover:
         holds if a neighbour that should report the sink has forgotten it, as after losing its disk.
         """
         router = self._router
-        site = router.directory.site(sink)
+        site = router.cluster.directory.site(sink)
         if router.gossip_hops is not None:
-            return site is None or bool(router.geometry.peers_of(site, now - now % SECOND))
+            return site is None or bool(router.cluster.geometry.peers_of(site, now - now % SECOND))
         is_mutual = [sink in router.peers_of(peer, now) for peer in router.peers_of(sink, now)]
         if site is None:
             return not any(is_mutual)

@@ -117,7 +117,8 @@ class Splitter:
     ) -> None:
         self._me = me
         self._router = router
-        self._pace = router.pace
+        self._cluster = router.cluster
+        self._pace = router.cluster.pace
         self._store = store
         self._leases = leases
         self._replicator = replicator
@@ -216,7 +217,7 @@ class Splitter:
         child = job.split.latest.get(shard) if job.split else None
         if child is None:
             return None
-        host = self._router.directory.name_of(child.host)
+        host = self._cluster.directory.name_of(child.host)
         why = f"placed by {host}, which hosts the child job {child.name}"
         node = job.shards[shard].holder or child.host
         return child.started_at, [RankedCandidate(node, None, False, True, why)]
@@ -233,7 +234,7 @@ class Splitter:
         effects = self._zones.fetch(split.districts, now)
         busy = [child.host for child in split.children.values()]
         hosts = [] if self._me in (*busy, *split.excluded) else [self._me]
-        site_of = self._router.directory.site
+        site_of = self._cluster.directory.site
         taken = [site for site in map(site_of, (*busy, *hosts)) if site is not None]
         excluded = {site_of(host) for host in (*split.excluded, self._me)}
         inside = self._survey(job, now, split.districts if split.is_wide else ())
@@ -275,7 +276,7 @@ class Splitter:
         """
         if not job.row.spec.placement.operator:
             return self._scout.sample(count, taken, now, inside)
-        directory = self._router.directory
+        directory = self._cluster.directory
 
         def is_known(site: int) -> bool:
             return directory.node_at(site) in directory.members
@@ -290,10 +291,10 @@ class Splitter:
 
         Another operator's node declines every child, so it is not even shown a confined job.
         """
-        node = self._router.directory.node_at(site)
-        if node is None or node not in self._router.directory.members:
+        node = self._cluster.directory.node_at(site)
+        if node is None or node not in self._cluster.directory.members:
             return True
-        if self._router.directory.is_too_old(node):
+        if self._cluster.directory.is_too_old(node):
             return False
         is_foreign = operator_of(self._router, node) != operator_of(self._router, self._me)
         if is_foreign and job.row.spec.placement.operator:
@@ -405,7 +406,7 @@ class Splitter:
             if job.split and (child := job.split.children.get(report.child)):
                 site = addressed_site(child.host)
                 if source == child.host or (
-                    site is not None and self._router.directory.site(source) == site
+                    site is not None and self._cluster.directory.site(source) == site
                 ):
                     return job, self._on_report(job, child, source, report, now)
         return None, []

@@ -12,8 +12,8 @@ from collections.abc import Container
 from functools import partial
 from itertools import pairwise
 
-from meshd.routing.blob_traffic import is_in_orbit
-from meshd.routing.directory import Directory
+from meshd.cluster.blob_traffic import is_in_orbit
+from meshd.cluster.directory import Directory
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.gangs import grouped
 from meshd.scheduler.jobs.states import IDLE, UNPLACED, Phase

@@ -10,8 +10,8 @@ from itertools import chain
 import msgspec
 
 from meshd.base.timers import Timers
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Effect, Persist
-from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.coordinator.claims import AbsentHolder
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent

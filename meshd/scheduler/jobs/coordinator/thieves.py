@@ -42,7 +42,9 @@ def choose_thief(
 
     if is_eligible(proposed):
         return proposed
-    if not is_child(job.name) or (proposed in router.directory.members and is_inside(proposed)):
+    if not is_child(job.name) or (
+        proposed in router.cluster.directory.members and is_inside(proposed)
+    ):
         return None
     # The substitute may turn out to be busy too, and must then not pass the shard back.
     job.watches[number].avoid((holder,), now)

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple
 
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.routing.router import Router
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.states import JobRow
 from meshd.scheduler.placement.constraints import missing_features, operator_of, refuses_our_work
 from meshd.scheduler.placement.replicas import stays_in_contact

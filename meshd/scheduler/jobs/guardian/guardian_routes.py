@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.replication.gap_waits import GapForecast
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS
@@ -23,9 +23,10 @@ class GuardianRoutes:
     def __init__(self, me: NodeId, router: Router, gaps: Gaps) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._rates = RouteRates(me, router)
         self._gaps = gaps
-        self._pace = router.pace
+        self._pace = router.cluster.pace
         self.forecast = GapForecast(self.gap_ns, router.is_gap_planned, self._grace_ns)
 
     def trip_ns(self, node: NodeId, at: Instant) -> Duration:
@@ -34,8 +35,8 @@ class GuardianRoutes:
         Without a known route, only the allowance for processing delays is returned.
         """
         route = self._router.predict(self._me, node, at)
-        allowance_ns = self._router.local_health.slack_ns + self._rates.blocking_ns(node, at)
-        allowance_ns += self._pace.stretch(self._router.directory.commit_delay_ns(node)) // 2
+        allowance_ns = self._cluster.local_health.slack_ns + self._rates.blocking_ns(node, at)
+        allowance_ns += self._pace.stretch(self._cluster.directory.commit_delay_ns(node)) // 2
         return allowance_ns + (0 if route is None else route.travel_ns)
 
     def gap_ns(self, node: NodeId, at: Instant) -> Duration:
@@ -54,10 +55,10 @@ class GuardianRoutes:
         return 0 if until is None else until - at + self._pace.stretch(LINK_SETUP_NS)
 
     def can_sleep(self, node: NodeId) -> bool:
-        return self._router.directory.knows(node)
+        return self._cluster.directory.knows(node)
 
     def has_suspects(self) -> bool:
-        return bool(self._router.directory.verdicts)
+        return bool(self._cluster.directory.verdicts)
 
     def epochs(self, node: NodeId, now: Instant) -> object | None:
         return self._gaps.epochs(node, now)

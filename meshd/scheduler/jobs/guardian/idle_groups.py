@@ -35,7 +35,7 @@ class IdleGroups:
         self, me: NodeId, router: Router, routes: GuardianRoutes, table: ReplicaTable, pace: Pace
     ) -> None:
         self._me = me
-        self._router = router
+        self._cluster = router.cluster
         self._table = table
         self._pace = pace
         self.leading = LeaderQuiescence(
@@ -69,15 +69,15 @@ class IdleGroups:
 
     def may_quiesce(self, node: NodeId, now: Instant) -> bool:
         """Return whether the idle groups that this node leads may share a heartbeat to `node`."""
-        if self._table.led_groups[node] < QUIESCE_FROM or not self._router.directory.knows(node):
+        if self._table.led_groups[node] < QUIESCE_FROM or not self._cluster.directory.knows(node):
             return False
-        is_retiring = self._router.outages.is_retiring
+        is_retiring = self._cluster.outages.is_retiring
         return not (is_retiring(self._me, now) or is_retiring(node, now))
 
     def has_room(self, node: NodeId) -> bool:
         """Return whether a node may become a guardian of one more job that this node leads."""
         is_below_limit = self._table.led_groups[node] < UNKNOWN_GUARDIAN_JOBS_MAX
-        return is_below_limit or self._router.directory.knows(node)
+        return is_below_limit or self._cluster.directory.knows(node)
 
     def on_heartbeat_reply(self, node: NodeId, reply: NodeHeartbeatReply, now: Instant) -> None:
         """Handle a follower's reply to the heartbeat that its quiesced groups share."""
@@ -99,7 +99,7 @@ class IdleGroups:
 
     def on_answer(self, node: NodeId, incarnation: Incarnation | None, now: Instant) -> None:
         """Note a follower that may be a founding member of the next jobs, having room for them."""
-        if incarnation is None or not self._router.directory.knows(node):
+        if incarnation is None or not self._cluster.directory.knows(node):
             self._founders.pop(node, None)
         else:
             self._founders[node] = (incarnation, now + self._pace.stretch(LEADER_HEARTBEAT_NS))

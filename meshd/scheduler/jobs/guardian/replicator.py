@@ -18,12 +18,12 @@ import msgspec
 
 import protocols
 from meshd.base.timers import Timers
+from meshd.cluster.blob_traffic import total_traffic
+from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.network.context import NodeContext
-from meshd.routing.blob_traffic import total_traffic
-from meshd.routing.tolerances import PASS_TOLERANCE_NS
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.guardian.departed import DepartedJobs
 from meshd.scheduler.jobs.guardian.events import (
@@ -215,7 +215,7 @@ class JobReplicator:
 
     def durability(self, job: JobId, spec: JobSpec) -> Durability:
         """Return how well a job that this node coordinates or replicates is protected."""
-        usual = min(REPLICAS, len({self._me, *self._router.directory.members}))
+        usual = min(REPLICAS, len({self._me, *self._router.cluster.directory.members}))
         wanted = spec.guardians or usual
         replica = self.replicas.get(job)
         if replica is None:
@@ -269,7 +269,7 @@ class JobReplicator:
         full_size = job.row.spec.guardians or REPLICAS
         needs = GuardianNeeds.from_row(job.row)
         # Guardians know only the date of the deadline, which a jump of the clock may have passed.
-        is_wanted = full_size > 1 and self._router.steady.earliest(now) < job.row.deadline
+        is_wanted = full_size > 1 and self._router.cluster.steady.earliest(now) < job.row.deadline
         others = self._candidates(needs, (), job.deadline, now) if is_wanted else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(full_size, len(others) + 1 - len(others) % 2)
@@ -414,7 +414,9 @@ class JobReplicator:
         """Return whether a message brings a job that would not be dropped at once as lapsed."""
         if not isinstance(message, AppendRows):
             return False
-        return now - self._pace.stretch(LAPSE_NS) < self._router.steady.surely_at(message.ends_at)
+        return now - self._pace.stretch(LAPSE_NS) < self._router.cluster.steady.surely_at(
+            message.ends_at
+        )
 
     def _is_about_other_job(self, source: NodeId, message: RaftMessage) -> bool:
         """Return whether a message is from the Raft group of a different job with the same id.
@@ -475,7 +477,7 @@ class JobReplicator:
         return effects
 
     def _count_traffic(self, replica: ReplicatedJob, cids: list[Cid]) -> None:
-        if cids and not replica.raft.is_leader and self._router.geometry.names:
+        if cids and not replica.raft.is_leader and self._router.cluster.geometry.names:
             traffic = (replica.traffic.get(self._me), self._blob_traffic.take(cids))
             replica.traffic[self._me] = total_traffic(traffic)
 
@@ -526,7 +528,7 @@ class JobReplicator:
             stored_blobs=(),
             incarnation=self.memory.incarnation_for(name),
             founders=lambda: founders_of(raft.rows),
-            is_retiring=self._router.outages.is_retiring,
+            is_retiring=self._router.cluster.outages.is_retiring,
             hands_over=False,
         )
         raft: RaftNode = RaftNode(self._me, name, config)
@@ -537,7 +539,7 @@ class JobReplicator:
 
     def _local_deadline(self, name: JobId, date: Instant) -> Instant:
         job = self._coordinated(name)
-        return job.deadline if job else self._router.steady.surely_at(date)
+        return job.deadline if job else self._router.cluster.steady.surely_at(date)
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant
@@ -658,7 +660,7 @@ class JobReplicator:
         router = self._router
         ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
         able = (node for node in ranked if needs.admits(router, node))
-        able = (node for node in able if not router.outages.is_retiring(node, now))
+        able = (node for node in able if not router.cluster.outages.is_retiring(node, now))
         able = (node for node in able if self.idle.has_room(node))
         return steady_guardians(router, self._me, able, ends_at, now)
 

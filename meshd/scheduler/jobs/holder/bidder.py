@@ -13,7 +13,7 @@ from typing import Generic
 from msgspec.structs import replace
 
 from meshd.base.waits import Pace
-from meshd.routing.outages import Outages
+from meshd.cluster.outages import Outages
 from meshd.scheduler.jobs.holder.admission import ShardAdmission, WorkPolicy
 from meshd.scheduler.placement.candidates import NEVER_NS
 from meshd.scheduler.placement.slot_plan import Size, total_size

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from meshd.base.waits import Pace
+from meshd.cluster.directory import Directory
 from meshd.core import PayloadLost
-from meshd.routing.directory import Directory
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_FACTOR, RESTING_LEASE_NS
 from meshd.scheduler.placement.gaps import Gaps

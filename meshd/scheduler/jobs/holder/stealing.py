@@ -15,9 +15,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from meshd.base.waits import REAL_TIME, Backoff, Pace
+from meshd.cluster.outages import Outages
+from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import Effect
-from meshd.routing.outages import Outages
-from meshd.routing.tolerances import PLACEMENT
 from meshd.scheduler.jobs.holder.held_shard import declared_size
 from meshd.scheduler.jobs.holder.shard_runner import Lease, ShardRunner
 from meshd.scheduler.placement.messenger import JobMessenger

@@ -33,7 +33,7 @@ class OutputCensus:
 
     def __init__(self, context: NodeContext, files: PublishedFiles, listings: FileListings) -> None:
         self._me = context.me
-        self._router = context.router
+        self._cluster = context.cluster
         self._absences = context.absences
         self._files = files
         self._listings = listings.view()
@@ -54,7 +54,7 @@ class OutputCensus:
 
     def has_lists_within(self, age_ns: Duration, now: Instant) -> bool:
         """Return whether the list of every node that is not lost is at most `age_ns` old."""
-        since = self._router.steady.read(now) - age_ns
+        since = self._cluster.steady.read(now) - age_ns
         outdated = (node for node, listing in self._listings.items() if listing.as_of < since)
         return all(self._absences.is_presumed_lost(node, now) for node in outdated)
 

@@ -59,7 +59,7 @@ class OutputDisposal:
         courier: Courier[FileMessage],
     ) -> None:
         self._me = context.me
-        self._router = context.router
+        self._cluster = context.cluster
         self._scheduler = scheduler
         self._files = files
         self._census = census
@@ -141,13 +141,13 @@ class OutputDisposal:
     def _needs_list(self, node: NodeId) -> bool:
         if not self._reconciled or node == self._me:
             return False
-        member = self._router.directory.members.get(node)
+        member = self._cluster.directory.members.get(node)
         return member is not None and FILES in member.presence.features
 
     def _await_lists(self, now: Instant) -> None:
         """Schedule a request to each node with files, which the arrival of its list cancels."""
-        ask_at = now + self._router.pace.stretch(DISCARDING.first_ns)
-        for node in sorted(filter(self._needs_list, self._router.directory.members)):
+        ask_at = now + self._cluster.pace.stretch(DISCARDING.first_ns)
+        for node in sorted(filter(self._needs_list, self._cluster.directory.members)):
             self.list_retries.add(node, ask_at)
 
     def ask_for_list(self, node: NodeId, now: Instant) -> list[Effect]:
@@ -197,7 +197,7 @@ class OutputDisposal:
             return []
         effects = self.retries.send(job, sorted(stale), None, now)
         for node, files in sorted(stale.items()):
-            is_known = self._router.directory.knows(node)
+            is_known = self._cluster.directory.knows(node)
             if is_known and not self._absences.is_presumed_lost(node, now):
                 request = DiscardOutputs(tuple(files[:CHANGES_MAX]))
                 effects.append(self._courier.send(node, request, now))

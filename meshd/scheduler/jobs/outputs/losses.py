@@ -82,7 +82,7 @@ class LossDetector:
         courier: Courier[JobMessage],
     ) -> None:
         self._me = context.me
-        self._router = context.router
+        self._cluster = context.cluster
         self._scheduler = scheduler
         self._census = census
         self._absences = context.absences
@@ -140,7 +140,7 @@ class LossDetector:
             nodes.discard(node)
 
     def _can_answer(self, node: NodeId) -> bool:
-        return self._router.directory.knows(node)
+        return self._cluster.directory.knows(node)
 
     def _is_in_contact(self, node: NodeId, now: Instant) -> bool:
         return self._absences.availability(node, now).state is Reachability.IN_REACH
@@ -152,8 +152,8 @@ class LossDetector:
 
         The job is made to fail once outputs have been missing for as long as `PATIENCE` allows.
         """
-        steady = self._router.steady.read(now)
-        stretch = self._router.pace.stretch
+        steady = self._cluster.steady.read(now)
+        stretch = self._cluster.pace.stretch
         makers = makers_of(job.view())
         nodes = sorted(set(makers.values()))
         lost = {node for node in nodes if self._absences.is_presumed_lost(node, now)}
@@ -203,7 +203,7 @@ class LossDetector:
         """Name the makers that may have died unnoticed with the only copies of their outputs."""
         nodes = [n for n in unheard if self._can_answer(n) or not self._is_in_contact(n, now)]
         if nodes and job.row.spec.publish_copies != 2:
-            names = some_names(sorted(map(self._router.directory.name_of, nodes)), 5)
+            names = some_names(sorted(map(self._cluster.directory.name_of, nodes)), 5)
             job.warn(
                 OUTPUTS_UNCONFIRMED,
                 f"the outputs on {names} could not be confirmed when the job completed, and have "
@@ -257,7 +257,7 @@ class LossDetector:
         if view is None:
             return []
         makers = set(makers_of(view).values()) - {self._me}
-        inquiry = self._inspections.pop(job, None) or _Inquiry(self._router.steady.read(now))
+        inquiry = self._inspections.pop(job, None) or _Inquiry(self._cluster.steady.read(now))
         self._inspections[job] = inquiry
         in_contact = [node for node in sorted(makers) if self._is_in_contact(node, now)]
         self._unlisted.setdefault(job, set(makers)).update(in_contact)

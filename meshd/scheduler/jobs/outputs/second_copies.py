@@ -92,7 +92,7 @@ class SecondCopies:
         courier: Courier[FileMessage],
         choose: Callable[[Container[NodeId], Instant], NodeId | None],
     ) -> None:
-        self._router = courier.router
+        self._cluster = courier.router.cluster
         self._files = files
         self._census = census
         self._absences = context.absences
@@ -118,7 +118,7 @@ class SecondCopies:
         for file in self._files.view():
             if (node := self._files.other_holder(file.name)) and node not in self._partners:
                 self._partners[node] = _Partner(is_compared=False)
-                self.retries.add(node, now + self._router.pace.stretch(REPAIRING.first_ns))
+                self.retries.add(node, now + self._cluster.pace.stretch(REPAIRING.first_ns))
 
     def on_paired(self, node: NodeId, now: Instant) -> None:
         """Watch a node that has the other copy of a new output."""
@@ -129,7 +129,7 @@ class SecondCopies:
             self.retries.add(node, now + ROSTER_POLL_NS)
 
     def _is_polled(self, node: NodeId) -> bool:
-        return node in self._router.directory.roster.members
+        return node in self._cluster.directory.roster.members
 
     def _needs_list(self, node: NodeId, steady: Instant) -> bool:
         """Return whether a partner's list has to be compared, because of news or of its age."""
@@ -141,16 +141,16 @@ class SecondCopies:
         """Look at a partner again, because it may have been lost or restarted."""
         if partner := self._partners.get(node):
             partner.is_compared = False
-            self.retries.add(node, now + self._router.pace.stretch(SECOND))
+            self.retries.add(node, now + self._cluster.pace.stretch(SECOND))
 
     def on_listed(self, node: NodeId, now: Instant) -> None:
         """Find the files that a partner lacks. An unknown partner is not asked for them."""
         partner = self._partners.get(node)
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         if partner is None or not self._needs_list(node, steady):
             return
         there = self._census.files_of(node)
-        is_known = self._router.directory.knows(node)
+        is_known = self._cluster.directory.knows(node)
         shared = self.shared_with(node)
         lacking = [f for f in shared if f.name not in there or there[f.name].cid != f.cid]
         partner.lacking = {file: partner.lacking.get(file, False) for file in lacking if is_known}
@@ -165,7 +165,7 @@ class SecondCopies:
             return []
         effects: list[Effect] = []
         if reply.code != "ok":
-            partner.refuses_until = self._router.steady.read(now) + REFUSAL_NS
+            partner.refuses_until = self._cluster.steady.read(now) + REFUSAL_NS
         for file in partner.asked:
             if file.name in reply.removed and self.is_shared(file, source):
                 effects += self._files.set_other_holder(file.name, None)
@@ -196,7 +196,7 @@ class SecondCopies:
     def _review(self, node: NodeId, now: Instant) -> list[Effect]:
         """Take the next step towards a second copy of each file that is shared with a node."""
         partner = self._partners[node]
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         is_lost = self._absences.is_presumed_lost(node, now)
         partner.lost_at = (partner.lost_at or steady) if is_lost else None
         if is_lost:
@@ -228,11 +228,15 @@ class SecondCopies:
 
     def _replace(self, node: NodeId, files: list[PublishedFile], now: Instant) -> list[Effect]:
         """Give files another partner than `node`, or try again later if there is none."""
-        steady = self._router.steady.read(now)
+        steady = self._cluster.steady.read(now)
         unfit = {
             node,
             *(n for n, each in self._partners.items() if steady < each.refuses_until),
-            *(n for n in self._router.directory.members if self._absences.is_presumed_lost(n, now)),
+            *(
+                n
+                for n in self._cluster.directory.members
+                if self._absences.is_presumed_lost(n, now)
+            ),
         }
         effects = self.retries.send(node, (), None, now)
         if successor := self._choose(unfit, now):
@@ -254,7 +258,7 @@ class SecondCopies:
         page = tuple(islice((f for f in files if flags(f) == flags(files[0])), CHANGES_MAX))
         if page != partner.asked:
             partner.asked = page
-            partner.nonce = max(partner.nonce + 1, self._router.steady.read(now))
+            partner.nonce = max(partner.nonce + 1, self._cluster.steady.read(now))
         request = KeepCopies(partner.nonce, as_outputs(page), *flags(files[0]))
         return self.retries.send(node, [node], request, now)
 
@@ -331,7 +335,7 @@ class CopyReceiver:
 
     def _finish(self, source: NodeId, request: KeepCopies, code: str, now: Instant) -> list[Effect]:
         """Publish the copies unless `code` refuses them, and reply once they are on disk."""
-        router = self._courier.router
+        cluster = self._courier.router.cluster
         wanted = self._wanted(request)
         effects: list[Effect] = []
         for file in () if code else wanted:
@@ -341,7 +345,7 @@ class CopyReceiver:
                 effects += self._files.put_output(
                     file, SECOND_COPY, now, source, is_foreign=request.is_foreign
                 )
-            self._blob_holders.add(file.cid, router.directory.me)
+            self._blob_holders.add(file.cid, cluster.directory.me)
             self._copies.on_paired(source, now)
         removed = tuple(file.name for file in request.files if file not in wanted)
         reply = CopiesKept(request.nonce, code or "ok", removed)

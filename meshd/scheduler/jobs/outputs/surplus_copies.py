@@ -56,7 +56,7 @@ class SurplusCopies:
         copies: SecondCopies,
         courier: Courier[FileMessage],
     ) -> None:
-        self._router = courier.router
+        self._cluster = courier.router.cluster
         self._files = files
         self._absences = context.absences
         self._unsettled = unsettled
@@ -78,10 +78,10 @@ class SurplusCopies:
             comparison.nonce = self._next_nonce(now)
             comparison.must_repeat = True
         elif node in self._copies.partners and node not in self.retries:
-            self.retries.add(node, now + self._router.pace.stretch(REPAIRING.first_ns))
+            self.retries.add(node, now + self._cluster.pace.stretch(REPAIRING.first_ns))
 
     def _next_nonce(self, now: Instant) -> Instant:
-        self._nonce = max(self._nonce + 1, self._router.steady.read(now))
+        self._nonce = max(self._nonce + 1, self._cluster.steady.read(now))
         return self._nonce
 
     def wake(self, now: Instant) -> list[Effect]:
@@ -89,7 +89,7 @@ class SurplusCopies:
 
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         copies = [file for file in self._copies.shared_with(node) if file.copy == SECOND_COPY]
-        is_known = self._router.directory.knows(node)
+        is_known = self._cluster.directory.knows(node)
         if not copies or not is_known or self._absences.is_presumed_lost(node, now):
             self._comparisons.pop(node, None)
             self.retries.remove(node)

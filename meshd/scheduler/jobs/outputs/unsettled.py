@@ -100,7 +100,7 @@ class UnsettledPublications:
     ) -> None:
         self._blob_holders = context.blob_holders
         self._me = context.me
-        self._router = context.router
+        self._cluster = context.cluster
         self._files = files
         self._is_refused = is_refused
         self._doubts: dict[OutputPage, UnsettledOutputs] = {}
@@ -269,7 +269,7 @@ class UnsettledPublications:
         """
         publication = self._doubts[key] if isinstance(key, tuple) else self.delivered(key)[-1]
         is_retry = self.retries.timeouts(key) > 0
-        if is_retry and publication.kept_at <= self._router.steady.earliest(now):
+        if is_retry and publication.kept_at <= self._cluster.steady.earliest(now):
             is_shown = bool(publication.files)  # A staged run wins only by an answer.
             return self._apply(OutputsSettled(*publication.key, is_shown), now)
         asked = publication.guardians if is_retry else publication.guardians[:1]
@@ -319,7 +319,7 @@ class UnsettledPublications:
         lost_sinks = answer.lost_sinks or 0
         publication = replace(publication, lost_sinks=lost_sinks, was_delivered=True, staged=())
         if outputs.job not in self._delivered:
-            ask_at = now + self._router.pace.stretch(ASKING.first_ns)
+            ask_at = now + self._cluster.pace.stretch(ASKING.first_ns)
             self.retries.add(outputs.job, ask_at, timeouts=1)
         self._delivered.setdefault(outputs.job, {})[publication.key] = publication
         return [self._persist(publication), *effects]

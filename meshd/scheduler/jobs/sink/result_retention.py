@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from meshd.base.timers import Timers
+from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Effect, Note, Persist
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.storage import Retention
-from meshd.routing.steady_clock import SteadyClock
 from meshd.scheduler.jobs.identity import identities_among
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.sink.sink import Sink

@@ -69,7 +69,7 @@ class Sink:
         self._ownership = ownership
         self.on_change: Callable[[JobId], None] = lambda job: None
         self._steady = context.steady
-        self._directory = context.router.directory
+        self._directory = context.cluster.directory
         self._repairs = repairs
         self.holds = context.holds
         self._has_ended = has_ended

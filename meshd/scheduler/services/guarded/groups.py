@@ -131,7 +131,7 @@ class ServiceGroups:
 
     def _takes_row(self, node: NodeId, state: bytes, now: Instant) -> bool:
         """Return whether a follower is known, and its route lets a state travel in a row."""
-        is_known = self._context.router.directory.knows(node)
+        is_known = self._context.cluster.directory.knows(node)
         return is_known and len(state) <= row_bytes_max(self._rates.to_bps(node, now))
 
     def end(self, group: ServiceGroup, reason: str, now: Instant) -> list[Effect]:

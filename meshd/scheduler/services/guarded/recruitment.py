@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from itertools import chain, islice
 
+from meshd.cluster.tolerances import STEADY
 from meshd.routing.router import Router
-from meshd.routing.tolerances import STEADY
 from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
@@ -30,6 +30,7 @@ class Recruitment:
     def __init__(self, me: NodeId, router: Router, loads: LoadTable, ownership: Ownership) -> None:
         self._me = me
         self._router = router
+        self._cluster = router.cluster
         self._loads = loads
         self._ownership = ownership
         self._constraints = PlacementConstraints(router)
@@ -42,9 +43,9 @@ class Recruitment:
         with this one.
         """
         router = self._router
-        if not (router.geometry.has_orbits and router.has_lasers):
+        if not (router.cluster.geometry.has_orbits and router.has_lasers):
             return False
-        satellites = (kind for kind in router.geometry.kinds if kind == "satellite")
+        satellites = (kind for kind in router.cluster.geometry.kinds if kind == "satellite")
         if len(list(islice(satellites, guardians))) < guardians:
             return False
         if not _is_confined(spec):
@@ -52,7 +53,7 @@ class Recruitment:
         until = contact_horizon(router, now)
         steady = steady_guardians(router, self._me, self._ranked(spec, (), until, now), until, now)
         hosts = self._preferred(spec, [self._me, *steady])
-        has_station = any(router.directory.satellite(node) is None for node in hosts)
+        has_station = any(router.cluster.directory.satellite(node) is None for node in hosts)
         return not has_station or len(steady) + 1 < guardians
 
     def has_steady_group(self, spec: JobSpec, guardians: int, now: Instant) -> bool:
@@ -63,9 +64,11 @@ class Recruitment:
         router = self._router
         until = contact_horizon(router, now)
         in_orbit = self.belongs_in_orbit(spec, guardians, now)
-        is_grounded = in_orbit and router.directory.satellite(self._me) is None
+        is_grounded = in_orbit and router.cluster.directory.satellite(self._me) is None
         ranked = self._ranked(spec, (), now if is_grounded else until, now)
-        able = (n for n in ranked if not in_orbit or router.directory.satellite(n) is not None)
+        able = (
+            n for n in ranked if not in_orbit or router.cluster.directory.satellite(n) is not None
+        )
         hub = next(able, None) if is_grounded else self._me
         if hub is None:
             return False
@@ -77,7 +80,7 @@ class Recruitment:
 
     def is_grounded(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a service belongs in orbit, and a node is not there."""
-        return definition.in_orbit and self._router.directory.satellite(node) is None
+        return definition.in_orbit and self._cluster.directory.satellite(node) is None
 
     def candidates(
         self, group: ServiceGroup, taken: Collection[NodeId], now: Instant
@@ -111,7 +114,7 @@ class Recruitment:
         if group.is_formed:
             return steady
         passing = [node for node in reachable_until(now) if node not in steady]
-        passing.sort(key=lambda node: router.directory.satellite(node) is not None)
+        passing.sort(key=lambda node: router.cluster.directory.satellite(node) is not None)
         return [*steady, *passing]
 
     def should_leave(self, group: ServiceGroup, node: NodeId, now: Instant) -> bool:
@@ -123,8 +126,8 @@ class Recruitment:
             return False
         if node == self._me and now < group.full_until:
             return True
-        is_retiring = self._router.outages.is_retiring(node, now)
-        directory = self._router.directory
+        is_retiring = self._cluster.outages.is_retiring(node, now)
+        directory = self._cluster.directory
         if node != self._me and directory.is_too_old(node):
             return True  # It was rolled back, and may answer although it can store no state.
         is_known = node in directory.members or directory.site(node) is not None
@@ -132,7 +135,7 @@ class Recruitment:
 
     def _can_guard(self, spec: JobSpec, node: NodeId) -> bool:
         return (
-            self._router.directory.knows(node)
+            self._cluster.directory.knows(node)
             and not missing_features(self._router, node, guardian_features(spec))
             and self._ownership.has_say(node, self._me)
         )
@@ -147,7 +150,7 @@ class Recruitment:
         able = (
             node
             for node in choose_replicas(self._router, self._loads, self._me, taken, ends_at, now)
-            if self._can_guard(spec, node) and not self._router.outages.is_retiring(node, now)
+            if self._can_guard(spec, node) and not self._cluster.outages.is_retiring(node, now)
         )
         if not _is_confined(spec):
             return able

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import lru_cache
 
+from meshd.cluster.directory import Directory
 from meshd.core.roster import Roster
-from meshd.routing.directory import Directory
 from protocols.features import DRAINED
 from protocols.types import NodeId
 

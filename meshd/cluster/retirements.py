@@ -13,13 +13,13 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 
 from meshd.base.names import fold
+from meshd.cluster.directory import Directory
+from meshd.cluster.outages import FOREVER, Departure
 from meshd.core import RetiredSite
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.changes import Retirement
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.versions import SkyVersion, changes_in_effect
-from meshd.routing.directory import Directory
-from meshd.routing.outages import FOREVER, Departure
 from protocols.types import Instant, NodeId
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from meshd.routing.tolerances import CLOCK_TOLERANCE_NS
+from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.forward import Hop
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import lru_cache
 from typing import NamedTuple
 
+from meshd.cluster.node_index import LayeredMap, recency
+from meshd.cluster.node_sites import NodeSites
 from meshd.core import LinkLost, LinkReady
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
 from meshd.orbits.geometry import Geometry
-from meshd.routing.node_index import LayeredMap, recency
-from meshd.routing.node_sites import NodeSites
 from protocols.abilities import Ability
 from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE, SHARED, SICK, commit_s_in
 from protocols.forward import addressed_site

@@ -16,9 +16,9 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
+from meshd.cluster.clocks import CORRECTION_MAX_NS
 from meshd.core import Persist
 from meshd.core.rows import RowKind, RowPolicy, packed
-from meshd.routing.clocks import CORRECTION_MAX_NS
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.types import HOUR, SECOND, Duration, Instant
 

@@ -26,12 +26,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from meshd.base.waits import REAL_TIME, Pace
+from meshd.cluster.clocks import ClockOffsets
 from meshd.core import ClockMeasured, Effect, Event, OutagesChanged, StatementAccepted, TimerFired
 from meshd.core.roster import Member
 from meshd.orbits.contacts.interruptions import Interruption, interrupted
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.clocks import ClockOffsets
 from protocols.errors import InputError
 from protocols.outage import (
     OUTAGE_HORIZON_NS,

@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Sequence
 from itertools import pairwise
 
 from meshd.base.ageing import AgeLimit
-from meshd.routing.directory import Directory
+from meshd.cluster.directory import Directory
 from protocols.job import Traffic
 from protocols.types import Cid, NodeId
 
