@@ -97,7 +97,7 @@ def _may_coordinate(host: Host, frame: bytes) -> bool:
 
 def _models_known(observer: Host, subject: Host) -> list[str]:
     """Return the models that one node controls, as far as a running node knows."""
-    member = observer.running.router.directory.members.get(subject.id)
+    member = observer.running.cluster.directory.members.get(subject.id)
     return [each for each in member.presence.features if each.startswith(MODEL)] if member else []
 
 
@@ -421,7 +421,7 @@ class LazyWorld(World):
         for other in map(self._host_at, self._neighbourhood(host)):
             is_idle = other.is_dormant or (other.node and not other.node.scheduler.runner.held)
             if is_idle and other.config.work.slots:
-                if host.id not in self._keep_whole(other).running.router.directory.members:
+                if host.id not in self._keep_whole(other).running.cluster.directory.members:
                     self.deliver(other, self._presence_of(host))
                 self.deliver(other, StatementAccepted(host.id, load, now))
                 return
@@ -450,7 +450,7 @@ class LazyWorld(World):
             return
         peers = self._planned_hosts(host)
         for other in peers:
-            if host.node is not None and other.id not in host.node.router.directory.members:
+            if host.node is not None and other.id not in host.node.cluster.directory.members:
                 self.deliver(host, self._presence_of(other))
         self._record_blocked_links(host, peers)
         linked = self._linked_hosts(host)

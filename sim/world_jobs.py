@@ -129,7 +129,7 @@ class WorldJobs:
     def _look_up(self, host: Host, nodes: Iterable[NodeId]) -> None:
         """Give a node in a lattice the presences of far nodes, as a daemon's site lookup does."""
         world = self._world
-        known = host.node.router.directory.members if host.node else ()
+        known = host.node.cluster.directory.members if host.node else ()
         for other in map(world.host_of, nodes if host.config.lattice else ()):
             if other is not None and other.node is not None and other.id not in known:
                 world.inject(host, other.introduction(host, world.now))

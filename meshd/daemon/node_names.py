@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from meshd.base.names import fold, not_found
+from meshd.cluster.cluster import Cluster
 from meshd.host.adapters.address import in_base58
 from meshd.routing.router import Router
 from protocols.errors import InputError, NotFound
@@ -33,10 +34,10 @@ def _vacant(name: str) -> str:
 class NodeNames:
     """A resolver that finds nodes by id, id suffix, name or site. Names and sites ignore case."""
 
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
 
     def name_of(self, node: NodeId) -> str:
         """Return a node's display name, or its id if the node is unknown."""
@@ -98,14 +99,15 @@ class NodeNames:
 
     def _unknown(self, text: str) -> NotFound:
         router = self._router
-        site = router.cluster.directory.site(in_base58(text))
+        cluster = self._cluster
+        site = cluster.directory.site(in_base58(text))
         with suppress(NotFound):
-            site = router.cluster.geometry.index_of(text) if site is None else site
+            site = cluster.geometry.index_of(text) if site is None else site
         if site is not None:
             if router.gossip_hops is None:  # Gossip brings every node, so no lookup can help.
                 return NotFound("unknown-node", _vacant(text))
-            return FarSite(router.cluster.geometry.names[site], site)
-        members = router.cluster.directory.members.values()
+            return FarSite(cluster.geometry.names[site], site)
+        members = cluster.directory.members.values()
         names = [n for m in members for n in (m.presence.name, m.presence.site) if n]
-        names += router.cluster.geometry.suggested_names()
+        names += cluster.geometry.suggested_names()
         return not_found("unknown-node", "node", text, sorted(set(names)))

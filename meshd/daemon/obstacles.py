@@ -30,7 +30,9 @@ def obstacle_to(context: DaemonContext, node: NodeId) -> str:
     router = context.node.router
     now = context.clock.now()
     route = (
-        None if router.cluster.directory.is_gone(node) else router.predict(context.me, node, now)
+        None
+        if context.node.cluster.directory.is_gone(node)
+        else router.predict(context.me, node, now)
     )
     if route is None:
         return describe_no_route(context, node)

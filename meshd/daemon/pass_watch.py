@@ -122,7 +122,7 @@ class PassWatch:
         router = self._router
         before = self._in_view
         self._in_view = frozenset(sites)
-        for node in map(router.cluster.directory.node_at, sorted(self._in_view)):
+        for node in map(self._cluster.directory.node_at, sorted(self._in_view)):
             if node is not None and (contact := router.contact(node, now)) is not None:
                 is_new = before is not None and contact.peer not in before
                 yield contact._replace(begin=now if is_new else self.log.updated_at)

@@ -70,7 +70,7 @@ async def prepare_regions(context: DaemonContext, regions: Iterable[RegionSpec])
     end = router.plan_end or now
     if _extensible(context) and end > now + WINDOW_SMALL_NS:
         for region in filterfalse(is_sunlit, regions):
-            await trio.to_thread.run_sync(router.cluster.geometry.passes, region, now, end)
+            await trio.to_thread.run_sync(context.node.cluster.geometry.passes, region, now, end)
 
 
 def _extensible(context: DaemonContext) -> PendingUpdates | None:

@@ -149,14 +149,14 @@ class Predictions(ABC):
         fleet = Fleet.idle(sky, 0, "gossip")
         delays = router.peek_delays_from(context.me, now)
         for node, (beacon, issued_at) in context.node.scheduler.loads.view(now).items():
-            site = site_in_sky(self._router, sky, node)
+            site = site_in_sky(self._router, self._cluster, sky, node)
             if (
                 site is None
                 or site >= sky.n_satellites
-                or node in router.cluster.directory.suspects
+                or node in context.node.cluster.directory.suspects
             ):
                 continue
-            if blocked := router.cluster.outages.blocked_starts(node, 0):
+            if blocked := context.node.cluster.outages.blocked_starts(node, 0):
                 fleet.outages[site] = blocked
             if beacon.kinds or node == context.me:
                 fleet.slots[site] = beacon.slots
@@ -257,7 +257,7 @@ class PlanPredictions(Predictions):
             source, target = map(self._names.find, (ends.source, ends.target))
         except MeshError:  # The ends may be sites of the plan.
             return None
-        has_sky = bool(router.cluster.geometry.names)
+        has_sky = bool(self._cluster.geometry.names)
         is_covered = not has_sky or self._own_plan((at, at + 1))
         route = router.predict(source, target, at) if is_covered else None
         links = links_of(router, route) if route else []
@@ -286,8 +286,8 @@ class PlanPredictions(Predictions):
         plan = await self._plan(window)
         sites = self._site_at(plan, ends[0]), self._site_at(plan, ends[1])
         digest = source.sky.digest if source else plan.sky_digest
-        is_own = digest == router.plan_ids[0] and plan.names == router.cluster.geometry.names
-        members = is_own and None not in map(router.cluster.directory.node_at, sites)
+        is_own = digest == router.plan_ids[0] and plan.names == self._cluster.geometry.names
+        members = is_own and None not in map(self._cluster.directory.node_at, sites)
         overlay = router.overlay.between(*sites) if members else EMPTY
         now = self._context.clock.now()
 
@@ -430,8 +430,8 @@ class PlanPredictions(Predictions):
     def _why_no_route(self, source: NodeId, target: NodeId, at: Instant) -> str:
         router = self._router
         name = self._names.name_of
-        a = router.cluster.directory.site(source)
-        b = router.cluster.directory.site(target)
+        a = self._cluster.directory.site(source)
+        b = self._cluster.directory.site(target)
         plan = self._own_plan((at, at + 1))
         if plan is None or a is None or b is None:
             return super()._why_no_route(source, target, at)
@@ -651,15 +651,16 @@ class LatticePredictions(Predictions):
     def _failed(self) -> Avoid:
         """Return the satellites that are suspected or dead, and the links that are down."""
         router = self._router
+        cluster = self._cluster
         verdict = self._context.node.membership.verdict
         sites = (
-            router.cluster.directory.site(node)
-            for node in router.cluster.directory.members
+            cluster.directory.site(node)
+            for node in cluster.directory.members
             if verdict(node) in ("suspect", "gone")
         )
         node_at = {vertex: node for node, vertex in router.node_index.vertex.items()}
         pairs = (
-            (router.cluster.directory.site(node_at[a]), router.cluster.directory.site(node_at[b]))
+            (cluster.directory.site(node_at[a]), cluster.directory.site(node_at[b]))
             for a, b in router.overlay.dead
         )
         return Avoid(

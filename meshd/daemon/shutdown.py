@@ -149,7 +149,7 @@ class Shutdown:
         reachable = router.peek_delays_from(me, self._clock.now())
         alive = {
             node: member.presence.idle
-            for node, member in router.cluster.directory.members.items()
+            for node, member in self._node.cluster.directory.members.items()
             if node != me and node in reachable and not self._node.membership.verdict(node)
         }
         has_room = any(idle is not None and idle.slots for idle in alive.values())

@@ -13,11 +13,11 @@ from random import Random
 
 import numpy as np
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import ShardFinished
 from meshd.core.ports import ClockPort
 from meshd.host.workers.child import arrays
 from meshd.host.workers.child.sketch import sketch_of
-from meshd.routing.router import Router
 from meshd.scheduler.power.radiation import upset_probability, upset_rate_factor
 from protocols.errors import MeshError
 
@@ -25,11 +25,9 @@ NUMBERS = "biufc"
 """The NumPy dtype kinds in which a bit may be flipped: boolean, integer, float and complex."""
 
 
-def upset_strength(router: Router, site: str, clock: ClockPort) -> float:
+def upset_strength(cluster: Cluster, site: str, clock: ClockPort) -> float:
     """Return the upset rate at a site's current position, relative to a quiet low Earth orbit."""
-    return upset_rate_factor(
-        router.cluster.geometry, router.cluster.geometry.site_of(site), clock.now()
-    )
+    return upset_rate_factor(cluster.geometry, cluster.geometry.site_of(site), clock.now())
 
 
 class UpsetInjector:

@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from meshd.base.waits import Pace
 from meshd.cluster.blob_holders import BlobHolders
 from meshd.cluster.blob_traffic import BlobTraffic
-from meshd.cluster.clocks import ClockOffsets
 from meshd.cluster.cluster import Cluster
-from meshd.cluster.directory import Directory
-from meshd.cluster.local_health import LocalHealth
-from meshd.cluster.outages import Outages
-from meshd.cluster.steady_clock import SteadyClock
 from meshd.network.blobs.holds import Holds
 from meshd.network.blobs.pins import PinSet
 from meshd.network.retries import RetryQueues
@@ -32,14 +26,8 @@ class NodeContext:
     me: NodeId
     router: Router
     cluster: Cluster
-    directory: Directory
-    clocks: ClockOffsets
-    steady: SteadyClock
-    pace: Pace
     budget: TransferBudget
-    outages: Outages
     absences: Absences
-    local_health: LocalHealth
     pins: PinSet
     holds: Holds
     blob_holders: BlobHolders
@@ -47,25 +35,21 @@ class NodeContext:
     retry_queues: RetryQueues
 
 
-def new_context(router: Router, budget: TransferBudget = DEFAULT_BUDGET) -> NodeContext:
+def new_context(
+    router: Router, cluster: Cluster, budget: TransferBudget = DEFAULT_BUDGET
+) -> NodeContext:
     """Return the context of a node that has this router and no blobs yet."""
-    router.cluster.directory.budgets[router.cluster.directory.me] = budget
-    pins = PinSet(router.cluster.steady)
+    cluster.directory.budgets[cluster.me] = budget
+    pins = PinSet(cluster.steady)
     return NodeContext(
-        me=router.cluster.directory.me,
+        me=cluster.me,
         router=router,
-        cluster=router.cluster,
-        directory=router.cluster.directory,
-        clocks=router.cluster.clocks,
-        steady=router.cluster.steady,
-        pace=router.cluster.pace,
+        cluster=cluster,
         budget=budget,
-        outages=router.cluster.outages,
         absences=Absences(router),
-        local_health=router.cluster.local_health,
         pins=pins,
         holds=pins.holds,
         blob_holders=BlobHolders(),
-        blob_traffic=BlobTraffic(router.cluster.directory),
+        blob_traffic=BlobTraffic(cluster.directory),
         retry_queues=RetryQueues(),
     )

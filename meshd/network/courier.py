@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import PayloadOffered, ReadBlob
 from meshd.routing.route_rates import RouteRates
@@ -37,6 +38,7 @@ class Courier(Generic[Message]):
         port: str,
         codec: Codec[Message],
         router: Router,
+        cluster: Cluster,
         priority: Priority = Priority.CONTROL,
         pieces: int = 1,
     ) -> None:
@@ -45,6 +47,7 @@ class Courier(Generic[Message]):
         self._codec = codec
         self._priority = priority
         self._pieces = pieces
+        self.cluster = cluster
         self.router = router
         self.rates = RouteRates(me, router)
         self.ids = PacketIds(me, use)
@@ -71,7 +74,7 @@ class Courier(Generic[Message]):
             path = self.router.predict(self._me, node, now)
             until = path.arrive if path else now
         payload = self._codec.encode(message)
-        margin_ns = self.router.cluster.pace.stretch(TRANSIT_NS) + LINGER_NS
+        margin_ns = self.cluster.pace.stretch(TRANSIT_NS) + LINGER_NS
         lifetime_ns = until - now + self.queueing_ns(node, len(payload), now) + margin_ns
         return PayloadOffered(
             self.ids.next(now), node, self._port, payload, lifetime_ns, priority=self._priority
@@ -79,5 +82,5 @@ class Courier(Generic[Message]):
 
     def push(self, node: NodeId, cid: Cid, bytes_max: int, now: Instant) -> ReadBlob:
         """Return the effect that sends a stored blob unrequested, unless it is too large."""
-        lifetime_ns = self.router.cluster.pace.stretch(LINGER_NS)
+        lifetime_ns = self.cluster.pace.stretch(LINGER_NS)
         return ReadBlob(self.ids.next(now), cid, 0, bytes_max, node, lifetime_ns, whole=True)

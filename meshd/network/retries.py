@@ -62,7 +62,7 @@ class RetryQueue(Generic[Key, Message]):
     def __init__(self, courier: Courier[Message], backoff: Backoff) -> None:
         self._courier = courier
         self._router = courier.router
-        self._cluster = courier.router.cluster
+        self._cluster = courier.cluster
         self._backoff = backoff
         self._requests: dict[Key, _Request] = {}
         self._timers = Timers[Key]()

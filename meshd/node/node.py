@@ -16,6 +16,8 @@ from typing import Any, TypeAlias, cast, get_args
 
 from meshd.base.intake.functions import UserFunction
 from meshd.base.waits import Pace
+from meshd.cluster.cluster import Cluster
+from meshd.cluster.directory import LatticeDirectory
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import (
     AddressesChanged,
@@ -80,6 +82,7 @@ from meshd.node.subscribers import (
     mask_of,
     subscribers_among,
 )
+from meshd.orbits.geometry import LatticeGeometry
 from meshd.orbits.sky.timescale import DAY
 from meshd.routing.lattice_router import LatticeRouter, SourceKeys
 from meshd.routing.lattice_spec import LatticeSpec
@@ -266,6 +269,15 @@ def _without_roles(effects: list[Effect]) -> list[Effect]:
     ]
 
 
+def _new_cluster(config: NodeConfig) -> Cluster:
+    """Return the view of a node that knows no member yet."""
+    directory = None
+    if config.lattice is not None:
+        geometry = LatticeGeometry(config.lattice.lattice)
+        directory = LatticeDirectory(config.node, config.site, geometry)
+    return Cluster(config.node, Pace(config.pace), directory)
+
+
 def _peek_seed(rng: Random) -> int:
     """Return the next 64 bits of a generator, and leave its sequence as it is."""
     state = rng.getstate()
@@ -310,28 +322,39 @@ class Node:
         self.set_aside: tuple[str, ...] = ()
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
+        self.cluster = _new_cluster(config)
         self.router, self.roll_calls = self._new_router(keys, rng)
-        self.cluster = self.router.cluster
-        self.context = context = new_context(self.router, config.budget)
+        self.context = context = new_context(self.router, self.cluster, config.budget)
         self.trust = Trust(me, config.trust, verifier, self.cluster.steady)
         self.renewals = CertificateRenewals(context, self.trust)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         encryption = Encryption(
-            self.router, authenticator, cipher if can_decrypt(config.features) else None
+            self.router,
+            self.cluster,
+            authenticator,
+            cipher if can_decrypt(config.features) else None,
         )
-        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, _peek_seed(rng))
-        self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(self.router))
+        self.forwarder = Forwarder(
+            me, self.router, self.cluster, self.neighbours, encryption, _peek_seed(rng)
+        )
+        self.gossip = Gossip(
+            context, rng, signer, verifier, self.trust, scope_of(self.router, self.cluster)
+        )
         self.blobs = Blobs(context)
         self.files = PublishedFiles(
-            me, self.router, self.blobs, config.store_bytes, config.file_retention
+            me, self.cluster, self.blobs, config.store_bytes, config.file_retention
         )
         self.listings = FileListings(context, self.files)
         context.absences.is_revoked = self.trust.is_revoked
         context.absences.is_excluded = self._is_excluded
-        self.sky = SkyVersions(me, self.router, self.trust, self.blobs, self._is_neighbour)
-        self.membership = Membership(me, self.router, SkySwitch(self.sky, self.cluster.pace))
-        self.letters = Letters(me, self.router, _peek_seed(rng))
+        self.sky = SkyVersions(
+            me, self.router, self.cluster, self.trust, self.blobs, self._is_neighbour
+        )
+        self.membership = Membership(
+            me, self.router, self.cluster, SkySwitch(self.sky, self.cluster.pace)
+        )
+        self.letters = Letters(me, self.router, self.cluster, _peek_seed(rng))
         self._recovery_state = RecoveryState()
         self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
         self._add_users_of_jobs(me)
@@ -381,6 +404,7 @@ class Node:
         self.predecessors = Predecessors(context, self.scheduler, self.files, self.listings)
         self.health = Health(
             self.router,
+            self.cluster,
             self.trust,
             self.gossip,
             self.blobs.pins,
@@ -472,6 +496,7 @@ class Node:
             config.node,
             config.name,
             self.router,
+            self.cluster,
             self.trust,
             config.beat_ns,
             config.instance,
@@ -481,13 +506,12 @@ class Node:
     def _new_router(self, keys: SourceKeys, rng: Random) -> tuple[Router, RollCalls | None]:
         """Create the router, and the roll calls that a node needs if it cannot know all others."""
         config = self.config
-        pace = Pace(config.pace)
         if config.lattice is None:
-            return PlanRouter(config.node, pace), None
-        router = LatticeRouter(config.node, config.site, config.lattice.lattice, keys, pace)
+            return PlanRouter(self.cluster), None
+        router = LatticeRouter(self.cluster, config.lattice.lattice, keys)
         return router, RollCalls(
             config.node,
-            router,
+            self.cluster,
             layout_of(config.lattice.shells),
             lambda now: self.scheduler.runner.current_load(now),
             rng,

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
+from meshd.cluster.cluster import Cluster
 from meshd.core.answers import RequestRefusal
 from meshd.core.job_requests import (
     StartPrediction,
@@ -132,7 +133,7 @@ def prepare_forecast(
     needs = {}
     for node in check_candidates(context, spec):
         beacon = beacons[node][0]
-        site = site_in_sky(context.node.router, sky, node)
+        site = site_in_sky(context.node.router, context.node.cluster, sky, node)
         if site is not None and offers_kind(beacon, work.kind, is_own=node == context.me):
             speed = max(beacon.speed, (loads.idle_beacon(node) or beacon).speed)
             run_ns = round(work.estimate_s * shard.weight / speed * SECOND)
@@ -149,13 +150,13 @@ def prepare_forecast(
     return search
 
 
-def site_in_sky(router: Router, sky: Sky, node: NodeId) -> int | None:
+def site_in_sky(router: Router, cluster: Cluster, sky: Sky, node: NodeId) -> int | None:
     """Return a node's site in a sky, which may be a version ahead of the router's plan."""
-    site = router.cluster.directory.site(node)
+    site = cluster.directory.site(node)
     if site is None or sky.digest == router.plan_ids[0]:
         return site
     with suppress(NotFound):
-        return sky.index_of(router.cluster.geometry.names[site])
+        return sky.index_of(cluster.geometry.names[site])
     return None
 
 

@@ -111,9 +111,9 @@ class Absences:
             case VerdictChanged(node=node, verdict="alive"):
                 self._suspected_at.pop(node, None)
             case VerdictChanged(node=node):
-                self._suspected_at.setdefault(node, self._router.steady.read(now))
+                self._suspected_at.setdefault(node, self._router.cluster.steady.read(now))
             case TrustRevoked(node=node):
-                self._excluded_at[node] = self._router.steady.read(now)
+                self._excluded_at[node] = self._router.cluster.steady.read(now)
             case _:
                 assert isinstance(event, NodeForgotten)
                 self._excluded_at.pop(event.node, None)
@@ -138,8 +138,8 @@ class Absences:
             is_gap = PLACEMENT.is_gap(route.wait_ns)
             state = Reachability.EXPECTED if is_gap else Reachability.IN_REACH
             return Availability(state, route.arrive, since, has_route=True)
-        if router.outages.is_away(node, now) and not self.is_excluded(node):
-            back_at = router.outages.excused_until(node, now)
+        if router.cluster.outages.is_away(node, now) and not self.is_excluded(node):
+            back_at = router.cluster.outages.excused_until(node, now)
             return Availability(Reachability.EXPECTED, back_at, since)
         is_expected = self._may_have_later_contact(node, now)
         state = Reachability.EXPECTED if is_expected else Reachability.OUT_OF_REACH
@@ -147,7 +147,7 @@ class Absences:
 
     def is_lost(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node's state is `Reachability.LOST`."""
-        is_retired = self._router.outages.is_retired
+        is_retired = self._router.cluster.outages.is_retired
         return node != self._me and (self.is_revoked(node) or is_retired(node, now))
 
     def is_dead(self, node: NodeId) -> bool:
@@ -165,13 +165,13 @@ class Absences:
         if self.is_lost(node, now) or self.is_excluded(node):
             return True
         is_unknown = router.gossip_hops is None and node not in router.directory.members
-        return (is_unknown or self.is_dead(node)) and not router.outages.is_away(node, now)
+        return (is_unknown or self.is_dead(node)) and not router.cluster.outages.is_away(node, now)
 
     def is_excused(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node is in a planned outage, or this node may be the one cut off."""
         directory = self._router.directory
         gone = sum(each in directory.members for each in directory.gone)
-        return 2 * gone >= len(directory.members) or self._router.outages.is_away(node, now)
+        return 2 * gone >= len(directory.members) or self._router.cluster.outages.is_away(node, now)
 
     def patience_ns(
         self, role: AwaitedRole, node: NodeId, now: Instant, deadline_ns: Duration = 0
@@ -184,7 +184,7 @@ class Absences:
             deadline_ns: The whole time that the waiting job may take.
         """
         patience = PATIENCE[role]
-        restart_ns = self._router.pace.stretch(patience.restart_ns)
+        restart_ns = self._router.cluster.pace.stretch(patience.restart_ns)
         if self.is_lost(node, now):
             return restart_ns
         needs_pass = patience.pass_ns and self._router.is_intermittent(node, now)
@@ -197,9 +197,9 @@ class Absences:
         if since is None:
             return None
         is_excused = not self.is_dead(node) and (
-            node in router.outages.schedules or router.awaits_pass(node, now)
+            node in router.cluster.outages.schedules or router.awaits_pass(node, now)
         )
-        return None if is_excused else router.steady.mission_time(since)
+        return None if is_excused else router.cluster.steady.mission_time(since)
 
     def _may_have_later_contact(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node without a route may only be waiting for a contact beyond the plan.

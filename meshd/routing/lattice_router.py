@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshd.base.waits import REAL_TIME, Pace
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.directory import LatticeDirectory
 from meshd.cluster.tolerances import Tolerance
 from meshd.core import (
@@ -37,7 +37,6 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.orbits.contacts.plan import Contact
-from meshd.orbits.geometry import LatticeGeometry
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.earliest_arrival import transmission_ns
@@ -123,16 +122,16 @@ class LatticeRouter(Router):
     estimate from the distance.
 
     Args:
-        site: The name of this node's satellite or station, or "" if it has none.
+        cluster: The node's view of its mesh, which must have a `LatticeDirectory`.
     """
 
     gossip_hops = NEIGHBOURHOOD_HOPS
     directory: LatticeDirectory
 
-    def __init__(
-        self, me: NodeId, site: str, lattice: Lattice, keys: SourceKeys, pace: Pace = REAL_TIME
-    ) -> None:
-        super().__init__(me, pace, LatticeDirectory(me, site, LatticeGeometry(lattice)))
+    def __init__(self, cluster: Cluster, lattice: Lattice, keys: SourceKeys) -> None:
+        assert isinstance(cluster.directory, LatticeDirectory)
+        super().__init__(cluster)
+        me = cluster.me
         self.lattice = lattice
         self.plan_ids = _plan_ids(lattice)
         self._keys = keys
@@ -146,11 +145,11 @@ class LatticeRouter(Router):
         self._light_times: dict[NodeId, tuple[Instant, Duration]] = {}
         """The light time to each of those neighbours, with the tick for which it was computed."""
         self.node_sites = self.directory.node_sites
-        self.paths = PathCache(pace)
+        self.paths = PathCache(cluster.pace)
         self._snapshots: dict[Instant, _Snapshot] = {}
         self._peeked: dict[Instant, _Snapshot] = {}
         """The snapshots of `peek_delays_from`, which the handling of events never reads."""
-        self._lookups = PeerLookups(me, pace)
+        self._lookups = PeerLookups(me, cluster.pace)
         self._unknown_peers: frozenset[int] = frozenset()
         self._peers_change_at: Instant | None = None
 
@@ -206,7 +205,7 @@ class LatticeRouter(Router):
 
     def _is_interrupted(self, peer: NodeId | None, now: Instant) -> bool:
         """Return whether a planned outage rules out this node's link to `peer`."""
-        if not self.outages.schedules:
+        if not self.cluster.outages.schedules:
             return False
         site = (
             None
@@ -215,7 +214,7 @@ class LatticeRouter(Router):
         )
         by_laser = self.is_transit and site is not None and not self.lattice.is_station(site)
         ends = (self._me,) if peer is None else (self._me, peer)
-        return any(self.outages.is_avoided(end, now, by_laser=by_laser) for end in ends)
+        return any(self.cluster.outages.is_avoided(end, now, by_laser=by_laser) for end in ends)
 
     def _look_up_peers(self, now: Instant) -> list[Effect]:
         """Look up the satellites that this node should have a link to but does not know.
@@ -276,7 +275,7 @@ class LatticeRouter(Router):
         if self._contacts is None:
             return PlannedPeers((), None)
         peers = self._contacts.peers(now)
-        if not self.outages.schedules:
+        if not self.cluster.outages.schedules:
             return peers
         node_at = self.directory.node_at
         sites = [site for site in peers.sites if not self._is_interrupted(node_at(site), now)]
@@ -477,7 +476,7 @@ class LatticeRouter(Router):
         key = (packet.route[0], ())
         if len(back) < 2 or self.paths.get(key, now) == back:
             return
-        until = now + self.pace.stretch(RETURN_PATH_NS)
+        until = now + self.cluster.pace.stretch(RETURN_PATH_NS)
         sites = [site for site in map(self.directory.site, back) if site is not None]
         ends_at = self.lattice.path_until(sites, now, now + RETURN_PATH_NS)
         if now < ends_at < now + RETURN_PATH_NS:  # a path over a standing link seems ended already
@@ -497,7 +496,11 @@ class LatticeRouter(Router):
 
     def _gone(self) -> list[NodeId]:
         """Return the nodes that no path may enter, because they are dead or have an outage."""
-        out = [node for node in self.outages.schedules if node != self._me and self._is_out(node)]
+        out = [
+            node
+            for node in self.cluster.outages.schedules
+            if node != self._me and self._is_out(node)
+        ]
         return out + self.directory.gone
 
     def _snapshot_at(self, at: Instant) -> _Snapshot:

@@ -66,7 +66,7 @@ def link_rates_bps(router: Router, route: Prediction) -> list[float]:
         a, b = map(router.directory.site, ends)
         if a is not None and b is not None:
             if plan is None:
-                rate_bps = min(rate_bps, router.geometry.rate_bps(a, b, hop.depart))
+                rate_bps = min(rate_bps, router.cluster.geometry.rate_bps(a, b, hop.depart))
             elif (contact := plan.open_contact(a, b, hop.depart)) is not None:
                 rate_bps = min(rate_bps, contact.rate_bps)
         rates_bps.append(rate_bps)
@@ -140,7 +140,7 @@ class RouteRates:
     def _plans_thin_links(self) -> bool:
         plan = self._router.plan
         if plan is None:
-            geometry = self._router.geometry
+            geometry = self._router.cluster.geometry
             if not isinstance(geometry, LatticeGeometry):
                 return False
             policy = geometry.lattice.policy

@@ -17,9 +17,7 @@ from typing import ClassVar, NamedTuple, TypeAlias
 
 import msgspec
 
-from meshd.base.waits import REAL_TIME, Pace
 from meshd.cluster.cluster import Cluster
-from meshd.cluster.directory import Directory
 from meshd.cluster.drained_nodes import drained_among, drained_in
 from meshd.cluster.node_index import NodeIndex, index_roster, pairs_of
 from meshd.cluster.retirements import departures_of
@@ -50,7 +48,7 @@ from meshd.core.roster import Member
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.orbits.contacts.contact_list import NO_CONTACTS, ContactList
 from meshd.orbits.contacts.plan import Contact, ContactPlan
-from meshd.orbits.geometry import Geometry, PlanGeometry
+from meshd.orbits.geometry import PlanGeometry
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.link_states import LinkStates
 from meshd.routing.overlay import Overlay
@@ -140,24 +138,18 @@ class Router(ABC):
     gossip_hops: ClassVar[int | None] = None
     """Number of hops within which the router needs to know other nodes, or None for all nodes."""
 
-    def __init__(
-        self, me: NodeId, pace: Pace = REAL_TIME, directory: Directory | None = None
-    ) -> None:
-        self.cluster = Cluster(directory or Directory(me, PlanGeometry()), pace)
-        self._me = me
-        self.pace = pace
-        """Stretches this node's waits for software."""
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.directory = cluster.directory
+        """The cluster's directory. Users' scripts read it here, and our machines from `Cluster`."""
+        self._me = me = cluster.me
         self._vacated_sites: set[str] = set()
         """The names of the plan's sites whose nodes have been revoked or forgotten."""
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
         self._loaded_plan: ContactPlan | None = None
-        self.clocks = self.cluster.clocks
-        self.steady = self.cluster.steady
-        self.outages = self.cluster.outages
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
-        self.directory = self.cluster.directory
         self.drained: frozenset[NodeId] = frozenset()
         """The members that have announced a drain. A route may begin or end there, but not pass."""
         self._link_states = LinkStates(me, self.contact_end)
@@ -177,7 +169,6 @@ class Router(ABC):
 
         A daemon empties the set, and extends the plan if that may help.
         """
-        self.local_health = self.cluster.local_health
         self.liveness: bytes | None = None
         """The bitmap of living satellites from the latest `LivenessHinted`, if there was one."""
 
@@ -245,12 +236,12 @@ class Router(ABC):
 
     def _review_departures(self, now: Instant) -> list[Effect]:
         """Find the nodes at retired sites and their last contacts, and signal any change."""
-        if not (self._retired or self.outages.departures):
+        if not (self._retired or self.cluster.outages.departures):
             return []
         states = self._link_states.by_node()
         wired = {node for node, state in states.items() if state.standing}
         departures = departures_of(self._retired, self.directory, self._loaded_plan, wired)
-        return self.outages.set_departures(departures, now)
+        return self.cluster.outages.set_departures(departures, now)
 
     def next_deadline(self) -> Instant | None:
         """Return when the first contact of a failed link ends, or None if no link is down."""
@@ -297,7 +288,7 @@ class Router(ABC):
             self._loaded_plan = event.plan
             self.plan_ids = (event.plan.sky_digest, event.plan.policy_code)
         if self._loaded_plan is not None:
-            self.plan = self.outages.applied_to(self._loaded_plan)
+            self.plan = self.cluster.outages.applied_to(self._loaded_plan)
             self.directory.geometry = PlanGeometry(self.plan)
         if self.plan_ids != before:
             self._link_states.on_new_sky(now)
@@ -371,8 +362,12 @@ class Router(ABC):
                 if state.standing and node in vertex
             }
             # A retired node has no contacts, and stays in reach of whoever links to it anyway.
-            at = self.outages.changed_at
-            lost = (node for node in self.directory.gone if not self.outages.is_retired(node, at))
+            at = self.cluster.outages.changed_at
+            lost = (
+                node
+                for node in self.directory.gone
+                if not self.cluster.outages.is_retired(node, at)
+            )
             gone = [vertex[node] for node in lost if node in vertex]
             self._overlay = Overlay(
                 absent=index.absent.union(gone),
@@ -456,15 +451,10 @@ class Router(ABC):
 
     def _is_out(self, node: NodeId) -> bool:
         """Return whether routes currently avoid all links of a node, for a planned outage."""
-        outages = self.outages
+        outages = self.cluster.outages
         return node in outages.schedules and outages.is_avoided(node, outages.changed_at)
 
     # --- nodes and links ------------------------------------------------------------------------
-
-    @property
-    def geometry(self) -> Geometry:
-        """The places of the constellation's sites. It is replaced whenever `plan` is."""
-        return self.directory.geometry
 
     @property
     def plan_end(self) -> Instant | None:
@@ -561,7 +551,7 @@ class Router(ABC):
         site = self.directory.site(self._me)
         if contact is None or site is None:
             return self.measured_byte_times_ns(node)
-        back_bps = self.geometry.rate_bps(contact.peer, site, now)
+        back_bps = self.cluster.geometry.rate_bps(contact.peer, site, now)
         return 8 * SECOND / contact.rate_bps, 8 * SECOND / back_bps
 
     def measured_byte_times_ns(self, node: NodeId) -> tuple[float, float]:

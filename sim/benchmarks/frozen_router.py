@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import pairwise
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, RosterLoaded
 from meshd.core.roster import Member, Roster
 from meshd.orbits.contacts import ContactPlan, plan_from_contacts
@@ -26,9 +27,9 @@ FROZEN_NS = 24 * HOUR
 class FrozenRouter(PlanRouter):
     """A router that looks its routes up in a snapshot. A node's id is the number of its site."""
 
-    def __init__(self, site: int, mesh: ConstellationSnapshot) -> None:
-        super().__init__(name_of(site))
-        self._site = site
+    def __init__(self, cluster: Cluster, mesh: ConstellationSnapshot) -> None:
+        super().__init__(cluster)
+        self._site = int(cluster.me)
         self._mesh = mesh
         self._tables: dict[NodeId, Delays] = {}
 

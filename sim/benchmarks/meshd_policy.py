@@ -12,6 +12,7 @@ from msgspec.structs import replace
 import protocols
 from meshd.base.intake.functions import UserFunction
 from meshd.base.waits import REAL_TIME
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.outages import Outages
 from meshd.core import PayloadOffered
 from meshd.core.trust.policy import TrustPolicy
@@ -70,18 +71,19 @@ class SubmitterBroker(ResourceBroker):
         run: PlacementRun,
         home: int,
         router: Router,
+        cluster: Cluster,
         rule: UserFunction | None,
         uses_power: bool,
     ) -> None:
         self._run = run
         self._home = home
         self._uses_power = uses_power
-        self._directory = router.directory
+        self._directory = cluster.directory
         self._names = names = [name_of(node) for node in range(len(run.hosts))]
-        self.loads = LoadTable(names[home], router, (KIND,))
-        costs = TransferCosts(new_context(router))
+        self.loads = LoadTable(names[home], router, cluster, (KIND,))
+        costs = TransferCosts(new_context(router, cluster))
         rng = random_stream(run.seed, "judge", "auctions", home)
-        constraints = PlacementConstraints(router)
+        constraints = PlacementConstraints(cluster)
         estimates = run.estimates[home]
         own = None if rule is None else OwnPlacement(rule, rng)
         super().__init__(
@@ -143,11 +145,14 @@ class MeshdPolicy(PlacementPolicy):
         self._rule = rule
         order = np.argsort(run.mesh.delay_ns, axis=1, kind="stable")
         self._near: list[list[int]] = order[:, 1 : VICTIMS_MAX + 1].tolist()
+        self._clusters = [Cluster(name) for name in self._names]
         self._routers = self._new_routers()
         self._bidders = [_bidder(run, node) for node in range(len(run.hosts))]
         self._beacons = BeaconSpread(run, self._bidders)
         self._submitters = {
-            home: SubmitterBroker(run, home, self._routers[home], self._rule, self.uses_power)
+            home: SubmitterBroker(
+                run, home, self._routers[home], self._clusters[home], self._rule, self.uses_power
+            )
             for home in sorted(set(run.mesh.access))
         }
         self._jobs: dict[JobId, BenchmarkJob] = {}
@@ -163,10 +168,10 @@ class MeshdPolicy(PlacementPolicy):
     def _new_routers(self) -> Sequence[Router]:
         mesh = self._run.mesh
         plan = frozen_plan(mesh)
-        routers = [FrozenRouter(site, mesh) for site in range(mesh.satellites)]
+        routers = [FrozenRouter(cluster, mesh) for cluster in self._clusters[: mesh.satellites]]
         load_plan(routers, plan)
-        for router in routers:
-            router.directory.geometry = GivenSunlight(plan, self._run.lights)
+        for cluster in self._clusters[: mesh.satellites]:
+            cluster.directory.geometry = GivenSunlight(plan, self._run.lights)
         return routers
 
     def on_load_changed(self, node: int, now: Instant) -> None:

@@ -95,7 +95,7 @@ class MeshdAcrossPasses(MeshdPolicy):
         self._timers: set[tuple[int, Instant]] = set()
 
     def _new_routers(self) -> Sequence[Router]:
-        routers = [PlanRouter(name) for name in self._names]
+        routers = [PlanRouter(cluster) for cluster in self._clusters]
         load_plan(routers, self._run.mesh.plan)
         return routers
 

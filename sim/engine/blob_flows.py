@@ -448,7 +448,13 @@ class BlobFlows:
         flow.blobs.review_budgets(flow.fetch, now)
         flow.arrival = _arrival_of(flow, now)
         if (flow.fetch.size or 0) >= MULTIPATH_BYTES_MIN:
-            avoided = disjoint_paths(flow.host.running.router, flow.source.id, flow.host.id, now)
+            avoided = disjoint_paths(
+                flow.host.running.router,
+                flow.host.running.cluster,
+                flow.source.id,
+                flow.host.id,
+                now,
+            )
             flow.subflows += filter(None, (self._subflow(flow, avoid) for avoid in avoided[1:]))
         return True
 
@@ -480,7 +486,9 @@ class BlobFlows:
 def _arrival_of(flow: BlobFlow, now: Instant) -> int | None:
     """Return a flow's order of arrival at its source, or None if it does not take turns there."""
     node = flow.source.running
-    link = shared_link(node.router, flow.source.id, flow.host.id, flow.fetch.size or 0, now)
+    link = shared_link(
+        node.router, node.cluster, flow.source.id, flow.host.id, flow.fetch.size or 0, now
+    )
     if link is None or not isinstance(node.blobs, FlowBlobs):
         return None
     return node.blobs.arrival_of(flow.host.id, flow.fetch.cid)

@@ -251,7 +251,7 @@ class Host:
     def introduction(self, to: Host, now: Instant) -> StatementAccepted:
         """Return this host's presence with its true date, which suspicions name as its epoch."""
         own, known = (
-            host.node.router.directory.members.get(self.id) if host.node else None
+            host.node.cluster.directory.members.get(self.id) if host.node else None
             for host in (self, to)
         )
         if own is not None:  # The presence at launch lacks the features that it has added since.

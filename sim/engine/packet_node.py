@@ -124,7 +124,12 @@ class PacketNode(Node):
         """Stop dispatching events to the state machines that packet forwarding does not need."""
         whole = self.forwarder
         self.forwarder = PlainForwarder(
-            self.config.node, self.router, self.neighbours, whole.encryption, whole.learning.seed
+            self.config.node,
+            self.router,
+            self.cluster,
+            self.neighbours,
+            whole.encryption,
+            whole.learning.seed,
         )
         self._machines = self._all_machines()
         self._use_only((*self._needed(), Part.ECHO, Part.REQUESTS))
@@ -151,7 +156,9 @@ class PlannedNode(PacketNode):
 
     def leave_out_work(self) -> None:
         config = self.config
-        self.neighbours = PlannedNeighbours(config.node, config.name, self.router, self.trust)
+        self.neighbours = PlannedNeighbours(
+            config.node, config.name, self.router, self.cluster, self.trust
+        )
         super().leave_out_work()
 
     def _needed(self) -> tuple[Part, ...]:
@@ -170,7 +177,7 @@ class PlannedNeighbours(Neighbours):
                 return [MessageReceived(link, self._node_on(link), protocols.LINK.decode(frame))]
             case LinkUp(link=link, node=node):
                 self._ready[node] = link
-                budget = self._router.directory.budget_of(node)
+                budget = self.cluster.directory.budget_of(node)
                 return [LinkReady(link, node, planned=True, delay_ns=0, budget=budget)]
             case LinkDown(link=link, code=code):
                 del self._ready[node := self._node_on(link)]

@@ -81,7 +81,7 @@ class ClientRequest(msgspec.Struct, frozen=True):
 
     def patience_at(self, node: Node, mesh_size: int) -> Duration:
         """Return for how long the request is worth repeating, given what its node knows now."""
-        if len(node.router.directory.members) >= mesh_size:
+        if len(node.cluster.directory.members) >= mesh_size:
             return 0
         is_lattice = node.router.gossip_hops is not None
         return min(self.patience_ns, LATTICE_JOINING_NS) if is_lattice else self.patience_ns

@@ -164,7 +164,7 @@ class QuietGaps(Invariant):
             self._peers[host.id, event.link] = event.node
         lost = [self._peers.pop((host.id, link), None) for link in _ended_links(step)]
         lost += [event.node] if type(event) is LinkFailed else []
-        is_impaired = host.backlog or host.waived or node.router.outages.schedules
+        is_impaired = host.backlog or host.waived or node.cluster.outages.schedules
         if is_impaired or not lost:
             return bool(is_impaired)
         return any(
@@ -201,12 +201,12 @@ class QuietGaps(Invariant):
             case ReportJob(what="adopted" | "held"):
                 self._note_next_holder(effect)
             case PayloadLost(packet=packet, port=port) if port in SCHEDULER_PORTS:
-                if not host.running.router.directory.is_gone(effect.destination):
+                if not host.running.cluster.directory.is_gone(effect.destination):
                     self._count(host, effect.destination, packet, now)
 
     def _may_lose_lease(self, host: Host, holder: NodeId | None, now: Instant) -> bool:
         """Return whether a lease that a node has granted may end for another reason than a gap."""
-        is_retired = holder is not None and host.running.router.outages.is_retired(holder, now)
+        is_retired = holder is not None and host.running.cluster.outages.is_retired(holder, now)
         return self._has_crashed or is_retired
 
     def _may_expire(self, host: Host, now: Instant) -> bool:

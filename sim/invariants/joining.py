@@ -93,7 +93,7 @@ def _is_idle(node: Node) -> bool:
     runner = node.scheduler.runner
     work = runner.policy
     is_able = work.slots > 0 and work.remote and work.craft is None and not node.is_drained
-    return is_able and not runner.held and not node.router.outages.schedules
+    return is_able and not runner.held and not node.cluster.outages.schedules
 
 
 def _are_linked(one: Node, other: Node) -> bool:
@@ -151,7 +151,7 @@ def _may_move(
         and coordinator.scheduler.loads.reputation.trusts(me, now)
         and thief.scheduler.loads.reputation.trusts(victim.config.node, now)
         and not {me, victim.config.node}
-        & {*coordinator.router.directory.suspects, *thief.router.directory.suspects}
+        & {*coordinator.cluster.directory.suspects, *thief.cluster.directory.suspects}
     )
 
 

@@ -258,7 +258,7 @@ def _members(hosts: list[Host], lately: Instant) -> None:
                     *number,
                 )
     for host in hosts:
-        members = host.running.router.directory.members
+        members = host.running.cluster.directory.members
         for other in hosts:
             known = members.get(other.id)
             require(
@@ -284,7 +284,7 @@ def _is_current(known: Member, host: Host, lately: Instant) -> bool:
     first file. A guardian advertises its services, a slow disk its commit time, and a renewal
     changes a certificate. Changes since `lately` need not have spread yet.
     """
-    own = host.running.router.directory.members[host.id]
+    own = host.running.cluster.directory.members[host.id]
     settled = own if own.issued_at < lately else known
     presence = known.presence
     features = settled.presence.features
@@ -365,7 +365,7 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
         router = host.running.router
         for near in sorted(nx.ego_graph(settled, name, router.gossip_hops)):
             other = simulator.host(near)
-            known = router.directory.members.get(other.id)
+            known = host.running.cluster.directory.members.get(other.id)
             # No digest in a lattice shows a liar the false presence that it has signed itself.
             is_liar = "presence" in other.waived
             is_known = known is not None and (

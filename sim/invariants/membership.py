@@ -155,7 +155,7 @@ class DetectorAccuracy(Invariant):
             lately, "no node is declared dead because of a planned contact gap", host.name, node
         )
         is_hidden = "neighbourhood" in host.waived and node not in self._reachable_from(
-            host, now, host.running.router.directory.members
+            host, now, host.running.cluster.directory.members
         )
         is_fair = waive(self.reached, Waiver.DORMANT_SITES, is_hidden)
         require(is_fair, "no reachable node is declared dead", host.name, node)

@@ -181,7 +181,7 @@ def _check_surplus(name: str, holders: list[Host]) -> None:
         if maker is None or copies.get(maker) != FIRST_COPY:
             continue
         is_replaced = nodes[maker].files.other_holder(name) in nodes.keys() - {host.id}
-        if is_replaced and node.router.directory.knows(maker):
+        if is_replaced and node.cluster.directory.knows(maker):
             is_asking = maker in node.publications.surplus.retries
             require(is_asking, "a surplus copy of an output is removed", host.name, name)
 

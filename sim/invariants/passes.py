@@ -65,7 +65,11 @@ class PassLinks(Invariant):
             return
         self._checked_at[host.id] = now
         for link in host.running.neighbours.view():
-            if not link.dialled and link.node in router.clocks.errors and router.steady.ahead_ns:
+            if (
+                not link.dialled
+                and link.node in host.running.cluster.clocks.errors
+                and host.running.cluster.steady.ahead_ns
+            ):
                 continue  # The node's date has jumped, so the peer's plan ends the link.
             if link.ready and not link.standing and router.contact(link.node, now) is None:
                 is_near = _is_near_pass(host, link.node, now, CLOSING_NS)
@@ -82,8 +86,10 @@ class PassLinks(Invariant):
             return False
         other, plan = self._plans[peer]
         now = other.local_time(true_now)
-        router = host.running.router
-        can_predict = router.directory.site(peer) is not None and peer not in router.clocks.errors
+        can_predict = (
+            host.running.cluster.directory.site(peer) is not None
+            and peer not in host.running.cluster.clocks.errors
+        )
         if can_predict and plan.sky_digest == self._plans[host.id][1].sky_digest:
             return False
         margin_ns = host.config.pass_tolerance_ns + CLOSING_NS
@@ -246,8 +252,8 @@ def _predicted(
     By default that node is the host's own.
     """
     router = host.running.router
-    a = router.directory.site(node or host.id)
-    b = router.directory.site(peer)
+    a = host.running.cluster.directory.site(node or host.id)
+    b = host.running.cluster.directory.site(peer)
     return _passes(router.plan, a, b) if router.plan else []
 
 

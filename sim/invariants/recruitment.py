@@ -54,7 +54,7 @@ class GuardianRecruitment(Invariant):
         short = (job.name for job in jobs.values() if job.running and _can_grow(host, job, step))
         self._short_since[host.index] = {name: earlier.get(name, step.now) for name in short}
         for name, since in self._short_since[host.index].items():
-            is_timely = step.now - since <= host.running.router.pace.stretch(RECRUIT_NS)
+            is_timely = step.now - since <= host.running.cluster.pace.stretch(RECRUIT_NS)
             require(is_timely, "a job recruits guardians when it can", host.name, name)
 
 
@@ -77,14 +77,13 @@ def _suitable_neighbours(host: Host, job: ActiveJob, step: Step) -> set[NodeId]:
     if min(rates, default=0) < REPLICA_RATE_MIN_BPS:
         return set()
     node = host.running
-    router = node.router
     loads = node.scheduler.loads.view(step.local_time)
     needs = GuardianNeeds.from_row(job.row)
     linked = (each.node for each in node.neighbours.view() if each.ready and each.standing)
     return {
         peer
         for peer in linked
-        if peer in loads and loads[peer][0].kinds and needs.admits(router, peer)
-        if peer not in router.directory.suspects
-        if not router.outages.is_retiring(peer, step.local_time)
+        if peer in loads and loads[peer][0].kinds and needs.admits(node.cluster, peer)
+        if peer not in node.cluster.directory.suspects
+        if not node.cluster.outages.is_retiring(peer, step.local_time)
     }

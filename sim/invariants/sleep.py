@@ -15,7 +15,7 @@ class WatchfulSleep(Invariant):
 
     def after_event(self, host: Host, step: Step) -> None:
         node = host.running
-        directory = node.router.directory
+        directory = node.cluster.directory
         groups = [replica.sleep for replica in node.scheduler.replicator.idle.sleeping()]
         groups += [service.sleep for service in node.guarded.view()]
         for group in groups:

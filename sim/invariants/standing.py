@@ -71,7 +71,7 @@ class StandingResults(Invariant):
         order = duty.row.order
         key = (host.index, *duty.key)
         files = host.running.files
-        steady = host.running.router.steady
+        steady = host.running.cluster.steady
         is_first = key not in self._checked
         new = files.after(self._checked.get(key, -1))
         self._checked[key] = new[-1].published_at if new else self._checked.get(key, -1)

@@ -259,7 +259,7 @@ class JobSurvival:
         codes = (NO_SECOND_HOLDER, "deadline") if self._gone else (NO_SECOND_HOLDER,)
         if view.row.spec.publish_copies != 2 or view.row.code not in codes:
             return False
-        operators = [operator_of(h.node.router, h.id) for h in self._remaining if h.node]
+        operators = [operator_of(h.node.cluster, h.id) for h in self._remaining if h.node]
         has_no_pair = len(set(operators)) == len(operators)
         self._reached["a job could not have two copies"] += has_no_pair
         return has_no_pair

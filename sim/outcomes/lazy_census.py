@@ -30,7 +30,7 @@ class LazyCensus(NodeCensus):
             here = self._fleet.lattice.index_of(name)
             for there in node.router.planned_peers(now).sites:
                 if self._fleet.alive[there]:
-                    peer = node.router.directory.node_at(there)
+                    peer = node.cluster.directory.node_at(there)
                     is_ready = peer is not None and node.neighbours.ready_link(peer) is not None
                     ends = min(here, there), max(here, there)
                     is_up[ends] = is_up.get(ends, True) and is_ready

@@ -72,7 +72,7 @@ class NodeCensus:
                 table.pop(index, None)
             return
         _keep(self._held, index, len(node.forwarder.tables().custody.packets))
-        at = node.router.directory.grew_at
+        at = node.cluster.directory.grew_at
         _keep(self._learned_at, index, at if host.clock is None else host.clock.true_time_of(at))
         if self._has_work:
             runner = node.scheduler.runner
@@ -176,7 +176,9 @@ class _Knowledge:
         for host in changed:
             if step := (host.node is not None) - (host.id in self._running):
                 self._on_start_or_stop(host.id, step)
-            _keep(self._running, host.id, None if host.node is None else host.node.router.directory)
+            _keep(
+                self._running, host.id, None if host.node is None else host.node.cluster.directory
+            )
         for host in changed:
             if host.node is not None:
                 self._known[host.id] = self._count_known(host.id)

@@ -103,13 +103,13 @@ class Beliefs:
         self._host = host
         self._true_now = now
         self._now = host.local_time(now)
-        self._router = host.running.router
+        self._cluster = host.running.cluster
         self._loads = host.running.scheduler.loads.view(self._now)
 
     def about(self, name: str, node: NodeId) -> NodeState:
         """Return what the observer believes about the node with this name and id."""
-        geometry = self._router.geometry
-        directory = self._router.directory
+        geometry = self._cluster.geometry
+        directory = self._cluster.directory
         site = geometry.site_of(name)
         planned = {} if site is None else _planned_links(geometry, site, self._now)
         if node == self._host.id:
@@ -139,7 +139,7 @@ class Beliefs:
         queued = node.forwarder.tables().custody.queued_bytes()
         for each in node.neighbours.view():
             if node.neighbours.ready_link(each.node) == each.link:
-                peer = self._router.directory.name_of(each.node)
+                peer = self._cluster.directory.name_of(each.node)
                 link = planned.get(peer) or ObservedLink(peer, each.thin_bps)
                 yield replace(link, queued_bytes=queued[each.node])
 
@@ -177,7 +177,7 @@ def _on_board(host: Host, true_now: Instant) -> NodeState:
         age_s=0.0,
     )
     if not isinstance(runner.supply, SolarSupply):
-        geometry = node.router.geometry
+        geometry = node.cluster.geometry
         site = geometry.site_of(host.config.site) if geometry.has_orbits else None
         return with_sunlight(state, geometry.sunlight(site), now)
     charge, temperature_k = charge_and_temperature(runner.supply, now)

@@ -95,9 +95,9 @@ def snapshot_nodes(
             node=node.config.node,
             packets_held=packets_held_by(node),
             linked=frozenset(linked[name]),
-            unknown_nodes=node.router.directory.unknown_among(everyone) - {node.config.node},
+            unknown_nodes=node.cluster.directory.unknown_among(everyone) - {node.config.node},
             shards=len(node.scheduler.runner.view()),
-            learned_at=node.router.directory.grew_at,
+            learned_at=node.cluster.directory.grew_at,
             **_supply(node, now),
         )
 

@@ -57,7 +57,7 @@ def published_inputs(hosts: Collection[Host], asked: Submit, now: Instant) -> Pa
             f.copy,
             format_time(f.date),
             is_gone=lists[host.id].is_gone,
-            has_left=home is not None and host.id in home.router.directory.left,
+            has_left=home is not None and host.id in home.cluster.directory.left,
         )
         for host in hosts
         for f in lists[host.id].files
@@ -88,7 +88,7 @@ def _lists(hosts: Collection[Host], source: str, now: Instant) -> dict[NodeId, N
         if host.node is not None:
             lists[host.id] = NodeFiles(host.node.files.view(), _ALWAYS, False)
             continue
-        is_gone = home.node is not None and home.node.router.directory.is_gone(host.id)
+        is_gone = home.node is not None and home.node.cluster.directory.is_gone(host.id)
         stored = tuple(file for _, file in FILE_ROW.read(host.disk.rows.items()))
         last = known.get(host.id) if is_gone or not stored else None
         lists[host.id] = last if last and last.as_of else NodeFiles(stored, 0, is_gone)

@@ -83,7 +83,7 @@ def measure(preset: str) -> dict[str, float]:
             world.run_for(ROUND_NS)
         rates[case] = sent[0] / (period_ns / SECOND)
     assert probe.node.roll_calls.liveness.pages, "no page has reached the measured satellite"
-    return rates | {"known": len(probe.node.router.directory.members)}
+    return rates | {"known": len(probe.node.cluster.directory.members)}
 
 
 def _wake_around_probe(world: LazyWorld) -> Host:

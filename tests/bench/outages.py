@@ -155,7 +155,7 @@ def lattice_warning() -> LatticeWarning:
     outage = PlannedOutage(world.now + 3 * MINUTE, world.now + 3 * MINUTE + 10 * SECOND)
     announce_outage(world, name, outage)
     began = world.now
-    while not all(node in each.router.outages.schedules for each in neighbours):
+    while not all(node in each.router.cluster.outages.schedules for each in neighbours):
         world.run_for(10 * MILLISECOND)
     neighbours_ns = world.now - began
     while world.now < outage.begin - 4 * SECOND and any(map(_is_listed_alive, others)):

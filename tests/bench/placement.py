@@ -9,6 +9,7 @@ from random import Random
 import numpy as np
 from scipy.sparse.csgraph import dijkstra
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.network.context import new_context
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_for
@@ -86,20 +87,20 @@ def _decisions(
     """
     plan = _plan()
     nodes = [NodeId(f"node-{site:04}") for site in range(plan.n_sites)]
-    router = PlanRouter(nodes[0])
+    router = PlanRouter(Cluster(nodes[0]))
     router.handle(PlanLoaded(plan), AT)
     for node, site in zip(nodes, plan.names, strict=True):
         router.handle(
             StatementAccepted(node, Presence(node, site, (), features=NODE_FEATURES), AT), AT
         )
-    loads = LoadTable(nodes[0], router, ("onnx",))
+    loads = LoadTable(nodes[0], router, router.cluster, ("onnx",))
     for number, node in enumerate(nodes):
         busy = number % 6 != 0
         beacon = Beacon(2, 2 * busy, 0, number % 7 * busy * SECOND, 1.0, ("onnx",), Power(15, 333))
         loads.on_beacon(node, beacon, AT)
-    costs = TransferCosts(new_context(router))
+    costs = TransferCosts(new_context(router, router.cluster))
     costs.set_size(INPUT, 100_000_000)
-    broker = ResourceBroker(nodes[0], loads, PlacementConstraints(router), costs, Random(1))
+    broker = ResourceBroker(nodes[0], loads, PlacementConstraints(router.cluster), costs, Random(1))
     spec = JobSpec("bench", "onnx", (ShardSpec(),) * shards, estimate_s=4.0)
     now = AT
 

@@ -16,6 +16,7 @@ from rich.console import Console
 from rich.table import Table
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect, JobSubmitted, PayloadOffered, PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
@@ -85,11 +86,11 @@ class Ballot:
     def __init__(self, voters: Voters, seed: int) -> None:
         nodes = [NodeId(f"n{site}") for site in range(voters.nodes + 1)]
         star = [(0, site, 0, HOUR) for site in range(1, len(nodes))]
-        router = PlanRouter(LEADER)
+        router = PlanRouter(Cluster(LEADER))
         router.handle(
             PlanLoaded(plan_from_contacts(("satellite",) * len(nodes), star, MILLISECOND)), 0
         )
-        loads = LoadTable(LEADER, router)
+        loads = LoadTable(LEADER, router, router.cluster)
         for node in nodes:
             router.handle(
                 StatementAccepted(node, Presence(node, node, (), features=NODE_FEATURES), 0), 0

@@ -36,7 +36,7 @@ def completed(daemon: Daemon, job: str) -> bool:
 
 
 def knows(daemon: Daemon, *names: str) -> bool:
-    known = {member.presence.name for member in daemon.node.router.directory.members.values()}
+    known = {member.presence.name for member in daemon.node.cluster.directory.members.values()}
     return set(names) <= known
 
 

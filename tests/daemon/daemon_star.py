@@ -15,6 +15,6 @@ async def star(group: DaemonGroup) -> tuple[Daemon, Daemon, Daemon]:
     group.join(station, a)
     group.join(station, b)
     await until(
-        lambda: all(len(each.node.router.directory.members) == 3 for each in (station, a, b))
+        lambda: all(len(each.node.cluster.directory.members) == 3 for each in (station, a, b))
     )
     return station, a, b

@@ -29,7 +29,7 @@ async def test_a_station_learns_ahead_of_time_that_it_closes(tmp_path: Path) -> 
     shared = DaemonEnvironment(HeldClock(NOON, 1), WorkerPool(1), ContactPlanner())
     async with open_working_fleet(shared, tmp_path) as fleet:
         oslo = await fleet.start("oslo", replace(config, city="Oslo", slots=0))
-        outages = oslo.node.router.outages
+        outages = oslo.node.cluster.outages
         at = format_time(NOON + HOUR)
         await oslo.api.elements.load(ElementsRequest(at=at, publish=True, close=("Oslo",)))
         await until(lambda: bool(outages.departures))

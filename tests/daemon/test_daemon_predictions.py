@@ -39,7 +39,7 @@ async def satellite(isl: str, folder: Path) -> AsyncIterator[tuple[Daemon, str, 
     config = config_of(isl, satellite=name)
     async with open_daemons(config, folder) as fleet:
         daemon = await fleet.start(name, config)
-        await until(lambda: daemon.node.router.geometry.has_orbits, 60)
+        await until(lambda: daemon.node.cluster.geometry.has_orbits, 60)
         yield daemon, name, ["s-1-1", "s-1-3"]
 
 
@@ -77,5 +77,5 @@ async def test_the_dashboard_tells_a_node_from_the_site_of_its_name(
     config = config_of(isl, name="s-1-2")
     async with open_daemons(config, tmp_path) as fleet:
         daemon = await fleet.start("a", config)
-        await until(lambda: daemon.node.router.geometry.has_orbits, 60)
+        await until(lambda: daemon.node.cluster.geometry.has_orbits, 60)
         assert daemon.api.scene.scene(SceneRequest()).me == f"s-1-2 {daemon.context.me[-6:]}"

@@ -72,7 +72,7 @@ async def test_a_job_makes_the_passes_that_the_design_lists(
     if node == "b":
         b = await group.up("b", Config(name="b", allow_command=True))
         group.join(a, b)
-        await until(lambda: b.identity.node_id in a.node.router.directory.members)
+        await until(lambda: b.identity.node_id in a.node.cluster.directory.members)
     data = os.urandom(SIZE)
     (tmp_path / "input").write_bytes(data)
     passes = Passes(monkeypatch)

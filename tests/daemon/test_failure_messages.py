@@ -6,6 +6,7 @@ import pytest
 from trio.to_thread import run_sync
 
 from meshd.client.connection import Client
+from meshd.cluster.cluster import Cluster
 from meshd.core import VerdictChanged
 from meshd.daemon.handlers import disk
 from meshd.daemon.health import ADVICE
@@ -32,14 +33,14 @@ async def test_a_failed_shard_shows_its_node_and_run_time(group: DaemonGroup, ke
 
 
 def test_a_node_that_left_is_called_gone_only_if_it_returns_and_fails() -> None:
-    router = PlanRouter(NodeId("a"))
+    router = PlanRouter(Cluster(NodeId("a")))
     node = NodeId("b")
     router.handle(VerdictChanged(node, "gone", has_left=True), 0)
-    assert router.directory.is_gone(node)
-    assert router.directory.describe_absence(node) == "has left"
+    assert router.cluster.directory.is_gone(node)
+    assert router.cluster.directory.describe_absence(node) == "has left"
     router.handle(VerdictChanged(node, "alive"), 0)
     router.handle(VerdictChanged(node, "gone"), 0)
-    assert router.directory.describe_absence(node) == "is gone"
+    assert router.cluster.directory.describe_absence(node) == "is gone"
 
 
 @pytest.mark.parametrize(("copy", "words"), [(None, "that have left: b"), (1, "b, which has left")])

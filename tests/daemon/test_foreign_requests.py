@@ -38,7 +38,7 @@ async def two_operators(tmp_path: Path):
         c = await member(group, "c", theirs, ours, accept_jobs="yes")
         group.join(b, a)
         group.join(c, a)
-        await until(lambda: all(len(d.node.router.directory.members) == 3 for d in (a, b, c)))
+        await until(lambda: all(len(d.node.cluster.directory.members) == 3 for d in (a, b, c)))
         yield a, b, c
 
 
@@ -109,5 +109,5 @@ async def test_functions_run_on_their_node_only_if_they_say_so_and_it_agrees(tmp
         for name, accepts in (("c", "yes"), ("d", "auto")):
             options = {"allow_command": True, "accept_jobs": accepts}
             group.join(await member(group, name, theirs, ours, **options), a)
-        await until(lambda: len(a.node.router.directory.members) == 3)
+        await until(lambda: len(a.node.cluster.directory.members) == 3)
         await trio.to_thread.run_sync(program)

@@ -61,8 +61,8 @@ async def test_a_sink_removes_incomplete_results_only_by_force(group: DaemonGrou
     a = await group.up("a", HOME)
     b = await group.up("b")
     group.join(a, b)
-    await until(lambda: b.identity.node_id in a.node.router.directory.members)
-    await until(lambda: a.identity.node_id in b.node.router.directory.members)
+    await until(lambda: b.identity.node_id in a.node.cluster.directory.members)
+    await until(lambda: a.identity.node_id in b.node.cluster.directory.members)
     await submit(a, "whole", "echo whole", sink="b")
     await submit(a, "half", "echo half", "sleep 60", sink="b")
     sink = b.node.scheduler.sink

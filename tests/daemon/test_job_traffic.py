@@ -70,7 +70,9 @@ def traffic_of(world: World, home: str, view: JobView) -> JobTraffic:
     replica = replicator.replicas.get(view.job)
     guardians = replicator.members_of(view.job) or (view.sink,)
     copies = replica.traffic if replica else {}
-    return measured_traffic(node.router, view, guardians, copies, lambda cid: None)
+    return measured_traffic(
+        node.router, node.router.cluster, view, guardians, copies, lambda cid: None
+    )
 
 
 def carried(world: World) -> Counter[str]:
@@ -139,9 +141,9 @@ def test_inputs_that_no_node_has_measured_are_unknown_and_not_zero() -> None:
     rows = tuple(msgspec.structs.replace(row, traffic=None) for row in view.rows)
     router = world.node("London").router
     for node in {row.holder for row in rows if row.holder}:
-        member = router.directory.members[node]
+        member = router.cluster.directory.members[node]
         presence = msgspec.structs.replace(member.presence, features=())
-        router.directory.update(replace(member, presence=presence))
+        router.cluster.directory.update(replace(member, presence=presence))
     traffic = traffic_of(world, "London", replace(view, rows=rows))
     words = describe_traffic(msgspec.to_builtins(traffic))
     assert words.startswith("unknown up, 6.0 MB down, ")

@@ -188,7 +188,7 @@ async def test_a_request_that_would_have_no_effect_or_is_not_the_owners_is_refus
     async with local_pair(tmp_path) as (group, a, _):
         guest = await start_apart(group, "guest")
         await guest.api.links.connect(ConnectRequest(a.addresses[0]))
-        await until(lambda: guest.context.me in a.node.router.directory.members)
+        await until(lambda: guest.context.me in a.node.cluster.directory.members)
         await a.api.faults.set_fault(FaultRequest(["a", "guest"]))
         for daemon, request, reason in (
             (guest, FaultRequest(["a", "guest"], failed=False), "injected at a, end it there"),

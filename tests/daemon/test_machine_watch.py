@@ -55,7 +55,7 @@ async def test_after_three_days_of_sleep_plans_and_presences_are_new(
     a = await group.up("a", Config(city="London", **sky))
     b = await group.up("b")
     group.join(a, b)
-    await until(lambda: len(b.node.router.directory.members) == 2)
+    await until(lambda: len(b.node.cluster.directory.members) == 2)
     slept_ns = 72 * HOUR
     await until(lambda: a.api.events.counts["clock-jumped"] == 1)
     await until(lambda: a.node.router.plan.start <= clock.now() < a.node.router.plan.end)

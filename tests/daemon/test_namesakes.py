@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import StatementAccepted, VerdictChanged
 from meshd.daemon.api.schema import BootstrapRequest, SendLetterRequest
 from meshd.daemon.node_names import NodeNames
@@ -21,11 +22,11 @@ NEW = NodeId("new-node")
 
 def names_with(old: str, new: str = "alive") -> NodeNames:
     """Return a resolver that knows two nodes called b at the site Oslo, with these verdicts."""
-    router = PlanRouter(ME)
+    router = PlanRouter(Cluster(ME))
     for node, verdict in ((OLD, old), (NEW, new)):
         router.handle(StatementAccepted(node, Presence("b", "Oslo", ()), 0), 0)
         router.handle(VerdictChanged(node, verdict), 0)
-    return NodeNames(ME, router)
+    return NodeNames(ME, router, router.cluster)
 
 
 @pytest.mark.parametrize("text", ["b", "B", "oslo"])
@@ -53,11 +54,11 @@ async def test_a_machine_that_was_set_up_again_inherits_its_name(group: DaemonGr
     old = await group.up("old", Config(name="b"))
     group.join(a, old)
     await a.api.records.set_bootstrap(BootstrapRequest(old.addresses[0]))
-    await until(lambda: len(a.node.router.directory.members) == 2)
+    await until(lambda: len(a.node.cluster.directory.members) == 2)
     await group.kill("old")
     new = await group.up("new", Config(name="b"))
     group.join(a, new)
-    await until(lambda: len(a.node.router.directory.members) == 3 and bool(a.node.membership.gone))
+    await until(lambda: len(a.node.cluster.directory.members) == 3 and bool(a.node.membership.gone))
     sent = await a.api.letters.send(SendLetterRequest("b", wait_s=20.0), b"hello")
     assert sent.state == "delivered"
     keys = a.api.scene._keys()

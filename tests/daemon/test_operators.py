@@ -74,11 +74,11 @@ async def test_a_revoked_node_loses_its_links_everywhere_and_for_good(
     fast_group.join(a, b)
     fast_group.join(b, c)
     await until(lambda: linked(a, b) and linked(b, c))
-    await until(lambda: len(a.node.router.directory.members) == 3)
+    await until(lambda: len(a.node.cluster.directory.members) == 3)
     (record,) = acme.revoke(c.identity.node_id, fast_group.shared.clock.now()).statements
     assert await a.api.records.load(RecordsRequest([msgspec.msgpack.encode(record)])) == ACCEPTED
     await until(lambda: not linked(b, c))  # by gossip
-    await until(lambda: c.identity.node_id not in a.node.router.directory.members)
+    await until(lambda: c.identity.node_id not in a.node.cluster.directory.members)
     await fast_group.kill("b")
     again = await fast_group.up("b", b.config)  # the revocation survives a restart
     fast_group.join(c, again)
@@ -245,7 +245,7 @@ async def test_one_bootstrap_address_is_enough_and_is_stored(group: DaemonGroup)
     group.join(a, b)
     await until(lambda: linked(a, b))
     c = await group.up("c", Config(name="c", bootstrap=(b.addresses[0],)))
-    await until(lambda: linked(c, b) and len(c.node.router.directory.members) == 3)
+    await until(lambda: linked(c, b) and len(c.node.cluster.directory.members) == 3)
     d = await group.up("d")
     await d.api.records.set_bootstrap(BootstrapRequest(b.addresses[0]))
     await until(lambda: linked(d, b))

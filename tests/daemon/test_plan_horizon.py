@@ -106,7 +106,7 @@ async def in_a_long_gap(folder: Path) -> AsyncIterator[tuple[Daemon, Daemon]]:
         name = source.sky.names[1]
         satellite = await fleet.start("satellite", replace(SPARSE, satellite=name), source)
         fleet.load_presences()
-        await until(lambda: len(ground.node.router.directory.members) == 2)
+        await until(lambda: len(ground.node.cluster.directory.members) == 2)
         assert ground.node.router.round_trip(satellite.context.me, NOON + MINUTE) is None
         yield ground, satellite
 

@@ -34,7 +34,7 @@ group = published_skies.group
 async def test_dry_run_shows_what_a_launch_does_on_every_node(group: DaemonGroup) -> None:
     a, b = [await group.up(name, Config(name=name, catalog=four(group))) for name in "ab"]
     group.join(a, b)
-    await until(lambda: len(a.node.router.directory.members) == 2)
+    await until(lambda: len(a.node.cluster.directory.members) == 2)
     sets = (replace(newer(2)[1], name="Eagle"), *SETS[2:5])
     options = {"complete": True, "stations": ("Troll=-72,2.5",)}
     shown = await publish(a, *sets, publish=False, dry_run=True, **options)

@@ -78,7 +78,7 @@ async def test_a_service_without_a_node_over_its_region_names_the_next_one(tmp_p
         interval = next(s for s in coverage_of(router.plan, LONDON).stays() if s.begin > first)
         name = router.plan.names[interval.site]
         group.join(await group.up("sat", Config(name="sat", satellite=name)), home)
-        await until(lambda: router.directory.node_at(interval.site) is not None)
+        await until(lambda: router.cluster.directory.node_at(interval.site) is not None)
         assert "no node is over its region; sat comes" in services.get("count").message
         expected = r"may still be processed\): no node is over its region; sat comes"
         with pytest.raises(MeshError, match=expected):

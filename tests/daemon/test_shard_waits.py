@@ -161,7 +161,7 @@ def test_a_shard_that_is_lost_to_an_outage_says_so(is_handed_back: bool) -> None
     world.run_for(30 * SECOND)
     node = world.node("a")
     led = node.scheduler.coordinator.store.jobs[job]
-    note = describe_hand_back(led.watches[0].setbacks, node.router.directory)
+    note = describe_hand_back(led.watches[0].setbacks, node.router.cluster.directory)
     assert (note, led.shards[0].failures) == ("lost its place on b to a planned outage", 0)
     wait = waits_at(world, "a").of_shard(job, 0)
     assert wait and wait.message == "waits for the end of the planned outage of b"

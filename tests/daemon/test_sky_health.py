@@ -42,7 +42,7 @@ async def station(group: DaemonGroup, age_ns: int = 0, **settings: object) -> Da
     sky = {"catalog": (str(file),), "stations": ("Pole=88,15",), "city": "Pole", "isl": "none"}
     daemon = await group.up("a", Config(name="a", **{"ground": "all", **sky, **settings}))
     await until(lambda: daemon.node.router.plan is not None)
-    await until(lambda: len(daemon.node.router.directory.members) == 1)
+    await until(lambda: len(daemon.node.cluster.directory.members) == 1)
     return daemon
 
 

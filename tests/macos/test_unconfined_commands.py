@@ -89,7 +89,7 @@ def test_a_member_does_not_vouch_for_others(member, monkeypatch, job, user, home
     held = SimpleNamespace(run="run", scheduler=own, offer=offer)
     node = SimpleNamespace(
         scheduler=SimpleNamespace(runner=SimpleNamespace(view=lambda: [(None, held)])),
-        router=SimpleNamespace(directory=SimpleNamespace(members=[own, "foreign"])),
+        cluster=SimpleNamespace(directory=SimpleNamespace(members=[own, "foreign"])),
     )
     refusal = shard_refusal(member, policy.Sandbox("strict", is_local=True), node, "run")
     assert (refusal == "") == runs

@@ -86,7 +86,7 @@ def election_in_gap(original):
     among=FLEETS,
 )
 def guardians_behind_gaps(original):
-    return lambda router, me, node, ends_at, now: True
+    return lambda router, cluster, me, node, ends_at, now: True
 
 
 @mutant("a pass is judged at its first failed dial", Passes, "is_pass", among=WRONG_PASSES)

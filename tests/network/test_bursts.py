@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     LinkFailed,
     LinkLost,
@@ -30,7 +31,7 @@ class CountingRouter(ConnectedRouter):
     """A router that reaches every node, and counts the queries that reviews make."""
 
     def __init__(self) -> None:
-        super().__init__(A)
+        super().__init__(Cluster(A))
         self.calls = Counter()
 
     def planned_peers(self, now):
@@ -84,11 +85,11 @@ class Hub:
 
 
 def dialling_hub() -> Hub:
-    return Hub(lambda router: Neighbours(A, A, router, open_trust(A)))
+    return Hub(lambda router: Neighbours(A, A, router, router.cluster, open_trust(A)))
 
 
 def dark_hub() -> Hub:
-    hub = Hub(lambda router: Membership(A, router))
+    hub = Hub(lambda router: Membership(A, router, router.cluster))
     hub.burst((LinkLost(None, peer, False, "silent") for peer in PEERS), T0 + SECOND)
     return hub
 

@@ -132,7 +132,7 @@ def test_polls_end_after_the_last_file_and_resume_with_the_next(sent):
 
 def test_a_node_whose_files_come_and_go_keeps_its_presence():
     world = pair()
-    members = world.node("a").router.directory.members
+    members = world.node("a").cluster.directory.members
     publish(world, "b", "kept")
     world.run_for(SECOND)
     before = members[world.host("b").id]

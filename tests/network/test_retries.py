@@ -27,7 +27,9 @@ class Asker:
         self.peer = world.host(there).id
         self.router = world.node(here).router
         label = PacketLabel.SIMULATED_APPLICATION
-        courier = Courier(world.host(here).id, label, FILE_PORT, FILE, self.router)
+        courier = Courier(
+            world.host(here).id, label, FILE_PORT, FILE, self.router, self.router.cluster
+        )
         self.queue = RetryQueue(courier, Backoff(5 * SECOND, 6 * HOUR))
         for key in range(keys):
             self.queue.add(key, self.now)
@@ -51,7 +53,7 @@ class Asker:
 @pytest.mark.parametrize("pace", [1, 10])
 def test_the_delay_doubles_and_follows_the_pace(pace):
     asker = Asker(cabled("ab"))
-    asker.router.pace = Pace(pace)
+    asker.router.cluster.pace = Pace(pace)
     assert asker.run_for(pace * MINUTE) == [0, 5 * pace, 15 * pace, 35 * pace]
 
 

@@ -11,7 +11,6 @@ from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import NodeContext, new_context
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.scope import GossipScope
-from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
@@ -23,14 +22,15 @@ from protocols.record import Presence
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.core.trust.trust_policies import open_trust
+from tests.routing.new_routers import router_and_cluster
 
 
 def lone_context(me: NodeId, known: Iterable[NodeId] = ()) -> NodeContext:
     """Return the context of a node without links, which knows only the given members."""
-    context = new_context(PlanRouter(me))
+    context = new_context(*router_and_cluster(me))
     for node in known:
         presence = Presence(node, "", (), features=NODE_FEATURES)
-        context.directory.unlisted[node] = Member(node, presence, 0)
+        context.cluster.directory.unlisted[node] = Member(node, presence, 0)
     return context
 
 
@@ -49,7 +49,7 @@ def new_runner(
 ) -> ShardRunner:
     me = context.me
     keys = modelled_signer(me), modelled_verifier()
-    loads = LoadTable(me, context.router)
+    loads = LoadTable(me, context.router, context.cluster)
     return ShardRunner(
         context,
         policy=policy,

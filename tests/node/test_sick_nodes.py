@@ -99,7 +99,7 @@ def test_a_sick_node_says_so_and_relays_and_takes_work_again_when_it_is_sound(fa
     strike(world, "b", fault)
     submit(world, source="b", on=("b",), shards=1, estimate_s=1.0, guardians=1)
     world.run_for(15 * SECOND)
-    assert a.node.router.directory.is_sick(b.id)
+    assert a.node.cluster.directory.is_sick(b.id)
     assert len(a.node.health.problems_of(b.id, world.now)) == 1
 
     submit(world, on=("b",), shards=1, estimate_s=1.0, guardians=1)
@@ -111,7 +111,7 @@ def test_a_sick_node_says_so_and_relays_and_takes_work_again_when_it_is_sound(fa
     mend(world, "b")
     assert seconds_until_completed(world, jobs=3) < MARGIN_S
     world.run_for(MINUTE)
-    assert not a.node.router.directory.is_sick(b.id)
+    assert not a.node.cluster.directory.is_sick(b.id)
     assert a.node.health.problems_of(b.id, world.now) == []
 
 

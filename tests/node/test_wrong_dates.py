@@ -157,13 +157,13 @@ def test_the_station_sees_a_wrong_date_at_the_next_pass_until_it_is_right(error_
     world.inject(world.host("n1"), PlanLoaded(world.plan))
     until(world, 34)
     assert [each.link for each in world.node("n1").neighbours.view()] == [link.link]
-    errors = world.node("n0").router.clocks.errors
+    errors = world.node("n0").cluster.clocks.errors
     assert abs(errors[world.host("n1").id].ahead_ns + error_ns) < SECOND
-    assert abs(world.node("n1").router.steady.unconfirmed_ns - error_ns) < 10 * MINUTE
+    assert abs(world.node("n1").cluster.steady.unconfirmed_ns - error_ns) < 10 * MINUTE
     until(world, 40)
     set_date(world, "n1", 0, reboots=False)
     until(world, 62)
-    assert errors == {} and world.node("n1").router.steady.unconfirmed_ns == 0
+    assert errors == {} and world.node("n1").cluster.steady.unconfirmed_ns == 0
 
 
 @pytest.mark.long

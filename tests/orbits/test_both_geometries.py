@@ -205,7 +205,9 @@ def test_guardians_are_in_other_planes_and_not_on_the_ground(isl: str) -> None:
     node = world.node(NAMES[above])
     ends_at = world.now + SECOND
     me = node.config.node
-    ranked = choose_replicas(node.router, node.scheduler.loads, me, (), ends_at, world.now)
+    ranked = choose_replicas(
+        node.router, node.router.cluster, node.scheduler.loads, me, (), ends_at, world.now
+    )
     sites = [sky().index_of(world.name_of(each)) for each in ranked]
     assert [site // SLOTS == above // SLOTS for site in sites[:4]] == [False, False, True, True]
     assert sites[4:] == [LONDON]

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.node_index import NodeIndex, index_nodes, index_roster
 from meshd.core import (
     LinkLost,
@@ -64,22 +65,22 @@ def test_an_index_over_a_roster_equals_an_index_of_all_members(
 
 def test_two_nodes_with_one_roster_share_its_index() -> None:
     shared = roster(members({name: (f"n{i}", 0) for i, name in enumerate("ABCDEF")}))
-    routers = [PlanRouter(NodeId(name)) for name in "AB"]
+    routers = [PlanRouter(Cluster(NodeId(name))) for name in "AB"]
     for router in routers:
         router.handle(StatementAccepted(NodeId("A"), Presence("A", "n0", ()), 5), 5)
         router.handle(PlanLoaded(PLAN), 5)
         router.handle(RosterLoaded(shared), 5)
     assert routers[0].node_index.vertex is routers[1].node_index.vertex
-    assert [router.directory.node_at(3) for router in routers] == ["D", "D"]
-    assert routers[0].directory.members[NodeId("F")].presence.site == "n5"
+    assert [router.cluster.directory.node_at(3) for router in routers] == ["D", "D"]
+    assert routers[0].cluster.directory.members[NodeId("F")].presence.site == "n5"
 
 
 def test_a_newer_statement_moves_a_node_of_the_roster() -> None:
-    router = PlanRouter(NodeId("A"))
+    router = PlanRouter(Cluster(NodeId("A")))
     router.handle(PlanLoaded(PLAN), 0)
     router.handle(RosterLoaded(roster(members({"A": ("n0", 0), "B": ("n1", 0)}))), 0)
     router.handle(StatementAccepted(NodeId("B"), Presence("B", "n4", ()), 9), 9)
-    assert (router.directory.node_at(4), router.directory.node_at(1)) == ("B", None)
+    assert (router.cluster.directory.node_at(4), router.cluster.directory.node_at(1)) == ("B", None)
 
 
 STATEMENTS = st.tuples(
@@ -95,7 +96,7 @@ def test_the_index_after_every_statement_equals_one_built_anew(
     listed: dict[str, tuple[str, int]],
     after: list[tuple[str, str, int]],
 ) -> None:
-    router = PlanRouter(NodeId("Z"))
+    router = PlanRouter(Cluster(NodeId("Z")))
     router.handle(PlanLoaded(PLAN), 0)
 
     def receive(statements: list[tuple[str, str, int]]) -> None:
@@ -104,11 +105,11 @@ def test_the_index_after_every_statement_equals_one_built_anew(
             check_index()
 
     def check_index() -> None:
-        plain = sites(index_nodes(PLAN, router.directory.members.values(), ()))
-        assert {v: router.directory.node_at(v) for v in range(PLAN.n_sites)} == {
+        plain = sites(index_nodes(PLAN, router.cluster.directory.members.values(), ()))
+        assert {v: router.cluster.directory.node_at(v) for v in range(PLAN.n_sites)} == {
             v: plain.get(v) for v in range(PLAN.n_sites)
         }
-        assert {v: router.directory.site(node) for v, node in plain.items()} == {
+        assert {v: router.cluster.directory.site(node) for v, node in plain.items()} == {
             v: v for v in plain
         }
 
@@ -125,7 +126,7 @@ def test_the_index_after_every_statement_equals_one_built_anew(
 def test_a_reported_link_is_routed_once_an_own_link_reveals_its_far_end(
     event: LinkLost | LinkReady,
 ) -> None:
-    router = PlanRouter(NodeId("A"))
+    router = PlanRouter(Cluster(NodeId("A")))
     state = LinkState((StandingLink(tag_of(event.node), 5),), ())
     router.handle(StatementAccepted(NodeId("B"), Presence("B", "", ()), 0), 0)
     router.handle(StatementAccepted(NodeId("B"), state, 0), 0)

@@ -36,7 +36,9 @@ from tests.sim.lattice_worlds import best_path, mesh
 
 
 def announce(router: Router, node: NodeId, *features: str) -> None:
-    presence = msgspec.structs.replace(router.directory.members[node].presence, features=features)
+    presence = msgspec.structs.replace(
+        router.cluster.directory.members[node].presence, features=features
+    )
     router.handle(StatementAccepted(node, presence, T0), T0)
 
 

@@ -153,6 +153,7 @@ def test_limits_in_whole_numbers_need_no_other_machine_code() -> None:
 
 FIRST_ROUTES = """
 import sys
+from meshd.cluster.cluster import Cluster
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.queries.warm_up import load_compiled
@@ -169,7 +170,7 @@ def read():
 load_compiled()
 sky = sky_from_preset("iridium", [find_city("London"), find_city("Sydney")])
 plan = build_plan(sky, policy_for(sky), WALKER_EPOCH, WALKER_EPOCH + MINUTE)
-before, router = read(), PlanRouter(NodeId("a"))
+before, router = read(), PlanRouter(Cluster(NodeId("a")))
 for event in (
     PlanLoaded(plan),
     *(StatementAccepted(NodeId(n), Presence(n, n, ()), WALKER_EPOCH) for n in plan.names),

@@ -52,7 +52,7 @@ def count_searches(world: World) -> list[str]:
 def test_only_the_source_searches_and_relays_repair_what_it_could_not_know() -> None:
     world = mesh()
     path = best_path()
-    assert world.host("Sydney").id not in world.node("London").router.directory.members
+    assert world.host("Sydney").id not in world.node("London").cluster.directory.members
     searchers = count_searches(world)
     assert path_taken(world, "London", "Sydney") == path
     assert path_taken(world, "Sydney", "London") == path[::-1]
@@ -104,7 +104,7 @@ def test_a_ping_to_a_site_address_introduces_both_ends_in_a_closed_mesh() -> Non
     world.inject(london, PayloadOffered(packet, address, "ping", b"", MINUTE))
     world.run_for(SECOND)
     for here, there in ((london, sydney), (sydney, london)):
-        assert world.node(here.name).router.directory.members[there.id].presence == there.presence
+        assert world.node(here.name).cluster.directory.members[there.id].presence == there.presence
         assert world.node(here.name).trust.operator_of(there.id) is not None
 
 
@@ -125,18 +125,20 @@ def test_a_far_node_is_forgotten_but_can_still_be_addressed_after_a_restart() ->
     near = world.host(names[4])
     far = world.host(names[5])
     assert (
-        near.id in first.router.directory.members and far.id not in first.router.directory.members
+        near.id in first.router.cluster.directory.members
+        and far.id not in first.router.cluster.directory.members
     )
     path_taken(world, far.name, names[0])
-    assert far.id in first.router.directory.members
+    assert far.id in first.router.cluster.directory.members
     world.run_for(NEIGHBOURHOOD_TTL_NS + MINUTE)
     assert (
-        near.id in first.router.directory.members and far.id not in first.router.directory.members
+        near.id in first.router.cluster.directory.members
+        and far.id not in first.router.cluster.directory.members
     )
     world.kill(names[0])
     world.restart(names[0])
     world.run_for(SECOND)
-    assert world.node(names[0]).router.directory.site(far.id) == 5
+    assert world.node(names[0]).cluster.directory.site(far.id) == 5
 
 
 @pytest.mark.extended

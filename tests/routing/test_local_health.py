@@ -17,11 +17,11 @@ pytestmark = pytest.mark.usefixtures("no_probes")
 
 def test_a_node_measures_how_late_its_timers_fire() -> None:
     node = ring().node("a")
-    assert node.router.local_health.slack_ns == 0
+    assert node.router.cluster.local_health.slack_ns == 0
     due = node.next_deadline()
     assert due is not None
     node.handle(TimerFired(), due + 80 * MILLISECOND)
-    assert node.router.local_health.slack_ns == TURNS * 80 * MILLISECOND // WAKES
+    assert node.router.cluster.local_health.slack_ns == TURNS * 80 * MILLISECOND // WAKES
 
 
 def test_late_answers_of_neighbours_count_though_timers_are_in_time() -> None:
@@ -35,9 +35,9 @@ def test_late_answers_of_neighbours_count_though_timers_are_in_time() -> None:
 def test_offers_last_longer_on_an_overloaded_node() -> None:
     usual = CoordinatorHarness()
     busy = CoordinatorHarness()
-    busy.router.local_health.on_late_timer(80 * MILLISECOND)
+    busy.router.cluster.local_health.on_late_timer(80 * MILLISECOND)
     ends = [harness.submit() and harness.coordinator.next_deadline() for harness in (usual, busy)]
-    assert ends[1] - ends[0] == 2 * busy.router.local_health.slack_ns > 0
+    assert ends[1] - ends[0] == 2 * busy.router.cluster.local_health.slack_ns > 0
 
 
 def test_a_suspended_computer_recovers_soon() -> None:
@@ -77,7 +77,7 @@ def test_the_multiplier_decays_once_timers_are_punctual(after_s: int, multiplier
 
 def test_an_overloaded_coordinator_grants_long_leases() -> None:
     harness = CoordinatorHarness()
-    overload(harness.router.local_health, 2, T0)
+    overload(harness.router.cluster.local_health, 2, T0)
     harness.submit()
     assert T0 + 30 * SECOND <= expiry_of_first_lease(harness) < T0 + 80 * SECOND
 
@@ -85,7 +85,7 @@ def test_an_overloaded_coordinator_grants_long_leases() -> None:
 def test_an_overload_that_follows_an_offer_extends_its_lease_for_a_while() -> None:
     harness = CoordinatorHarness()
     harness.submit()
-    overload(harness.router.local_health, 3, T0)
+    overload(harness.router.cluster.local_health, 3, T0)
     assert T0 + 20 * SECOND < expiry_of_first_lease(harness) < T0 + 40 * SECOND
 
 
@@ -102,7 +102,7 @@ def expiry_of_first_lease(harness: CoordinatorHarness) -> int:
 def test_overload_extends_no_lifetime_that_a_user_chose(port: str, lifetime_s: int) -> None:
     world = ring(("a", "b"))
     node = world.node("a")
-    overload(node.router.local_health, 4, world.now)
+    overload(node.router.cluster.local_health, 4, world.now)
     offer = PayloadOffered(world.next_packet_id("a"), world.host("b").id, port, b"", 5 * SECOND)
     node.handle(offer, world.now)
     (held,) = node.forwarder.view()

@@ -20,6 +20,6 @@ def test_a_plan_can_be_corrected_after_a_node_outside_the_roster_has_joined():
     world.start("n2")
     world.run_for(MINUTE)
     router = world.node("n0").router
-    assert router.directory.site(late.id) == 2
+    assert router.cluster.directory.site(late.id) == 2
     missed = Correction(0, 1, 0, HOUR, False)
     assert corrected(plan, (missed,), router.node_index.absent).open_at(MINUTE) == [(0, 2)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import LinkReady, PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
@@ -24,7 +25,7 @@ def light(a: int, b: int, at: Instant) -> int:
 
 def make_router() -> Router:
     """Return the router of A in the chain A - B - C."""
-    router = PlanRouter(A)
+    router = PlanRouter(Cluster(A))
     contacts = [(0, 1, T0, T0 + MINUTE), (1, 2, T0, T0 + MINUTE)]
     router.handle(PlanLoaded(plan_from_contacts(("satellite",) * 3, contacts, light)), T0)
     for site, node in enumerate((A, B, C)):
@@ -51,10 +52,10 @@ def test_the_newest_claim_to_a_site_holds_whatever_was_queried_before() -> None:
     rival = NodeId("D")
     for router in (queried, untouched):
         router.handle(StatementAccepted(rival, Presence(rival, "n2", ()), T0 + 1), T0 + 1)
-    assert queried.directory.node_at(2) == rival
+    assert queried.cluster.directory.node_at(2) == rival
     repeated = StatementAccepted(C, Presence(C, "n2", ()), T0 + 2)
     assert queried.handle(repeated, T0 + 2) == untouched.handle(repeated, T0 + 2) != []
-    assert queried.directory.node_at(2) == untouched.directory.node_at(2) == C
+    assert queried.cluster.directory.node_at(2) == untouched.cluster.directory.node_at(2) == C
     assert queried.handle(repeated, T0 + 3) == untouched.handle(repeated, T0 + 3) == []
 
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import LinkLost, LinkReady, PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import (
     ContactPlan,
@@ -170,7 +171,7 @@ def test_a_table_avoids_a_lost_link_at_once() -> None:
     now = SECOND
     light = FixedLightTimes(0, {(0, 1): 5, (1, 2): 5, (0, 3): 8, (2, 3): 8})
     contacts = [(a, b, 0, MINUTE) for a, b in ((0, 1), (1, 2), (0, 3), (2, 3))]
-    router = PlanRouter(nodes[0])
+    router = PlanRouter(Cluster(nodes[0]))
     router.handle(PlanLoaded(plan_from_contacts(("satellite",) * 4, contacts, light)), 0)
     for site, node in enumerate(nodes):
         router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), 0), 0)

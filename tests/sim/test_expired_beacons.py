@@ -38,7 +38,7 @@ def test_a_presence_that_expires_leaves_the_rosters() -> None:
     reader = world.add("b", "b")
     world.start()
     world.run_for(SECOND)
-    known = world.node("b").router.directory.members[author.id].presence
+    known = world.node("b").cluster.directory.members[author.id].presence
     renamed = msgspec.structs.replace(known, name="renamed")
     record = sign(Statement(author.id, 9, world.now, 30 * SECOND, renamed), author.sign)
     (link,) = reader.links

@@ -141,7 +141,7 @@ def test_a_parcel_is_given_up_when_each_payload_in_it_is() -> None:
     a = world.host("a")
     b = world.host("b")
     world.partition(["b"])
-    world.node("a").router.local_health.on_late_answer(10 * SECOND)
+    world.node("a").cluster.local_health.on_late_answer(10 * SECOND)
     for number in range(3):  # the first payload is sent unbatched
         offer = (PacketId(f"p{number}"), b.id, "job", b"", 10 * SECOND)
         world.inject(a, PayloadOffered(*offer, priority=Priority.CONTROL))

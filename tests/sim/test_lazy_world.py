@@ -115,7 +115,7 @@ def test_a_station_keeps_links_to_the_dormant_satellites_that_rise() -> None:
     for _ in range(10):
         world.run_for(MINUTE + SECOND // 2)
         linked = {
-            london.router.directory.site(each.node)
+            london.router.cluster.directory.site(each.node)
             for each in london.neighbours.view()
             if each.ready
         }
@@ -248,7 +248,7 @@ def test_parameters_can_be_overridden_and_survive_in_toml() -> None:
 def test_a_job_can_name_a_node_beyond_its_origins_neighbourhood() -> None:
     world = world_of(scenario_of())
     far = path_taken(world, "Sydney", "London")[1]
-    assert world.hosts[far].id not in world.node("London").router.directory.members
+    assert world.hosts[far].id not in world.node("London").cluster.directory.members
     job = submit_job(world, Submit(source="London", sink="London", shards=1, estimate_s=1, on=far))
     world.run_for(8 * SECOND)
     assert list(world.recorder.jobs[job].endings) == ["completed"], world.recorder.jobs[job]

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 from typer.testing import CliRunner
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.host.adapters.user_files import read_user_function
 from meshd.routing.plan_router import PlanRouter
@@ -37,7 +38,7 @@ SHORT = ShortWorkload("short", 0.3, 300.0, output_bytes=100 * MEGA, gossip_s=10.
 def test_transfers_over_several_passes_take_as_long_as_the_router_predicts() -> None:
     fleet = fleet_of(1)
     names = [NodeId(site) for site in fleet.plan.names]
-    router = PlanRouter(names[0])
+    router = PlanRouter(Cluster(names[0]))
     router.handle(PlanLoaded(fleet.plan), 0)
     for name in names:
         router.handle(StatementAccepted(name, Presence(name, name, ()), 0), 0)

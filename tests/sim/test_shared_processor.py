@@ -65,10 +65,10 @@ def test_a_silent_node_is_noticed_as_quickly_after_an_overload() -> None:
     world = beating_ring()
     share(world, "200ms")
     world.run_for(30 * SECOND)
-    assert world.node("a").router.local_health.is_overloaded
+    assert world.node("a").cluster.local_health.is_overloaded
     world.recover()
     world.run_for(150 * SECOND)
     assert not world.recorder.notes["node-suspected"]
     world.cut_off("b")
     world.run_for(3 * SECOND)
-    assert world.node("a").router.directory.is_gone(world.host("b").id)
+    assert world.node("a").cluster.directory.is_gone(world.host("b").id)

@@ -57,7 +57,7 @@ def test_no_other_file_restates_a_rule() -> None:
         ("backoff", "RETRY_NS << min(tries, 5)"),
         ("backoff", "wait_ns = min(WAIT_MAX_NS, 2 * before.wait_ns)"),
         ("backoff", "self._wait_ns *= 2\n"),
-        ("pace", "self._router.pace.factor * ANSWER_NS"),
+        ("pace", "self._cluster.pace.factor * ANSWER_NS"),
         ("pace", "ANSWER_NS * (config.pace - 1)"),
     ],
 )

@@ -12,7 +12,7 @@ CONDITIONS_MAX = 25
 
 
 def test_few_conditions_ask_for_a_lattice() -> None:
-    """Ask `router.geometry`, or the object that has the capability, instead of adding one."""
+    """Ask `cluster.geometry`, or the object that has the capability, instead of adding one."""
     conditions = conditions_under(ROOT)
     assert len(conditions) <= CONDITIONS_MAX, "\n".join(conditions)
 

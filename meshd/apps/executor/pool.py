@@ -179,7 +179,13 @@ class ExecutorPool:
         calls = host.node.roll_calls
         self._zones = calls.directory if calls else None
         self._scout = Scout(
-            host.me, PacketLabel.EXECUTOR_SCOUT, host.node.router, self._zones, rng, name[:5]
+            host.me,
+            PacketLabel.EXECUTOR_SCOUT,
+            host.node.router,
+            host.node.cluster,
+            self._zones,
+            rng,
+            name[:5],
         )
         self._estimate_ns = round(spec.estimate_s * SECOND)
         self._gaps = LongGaps(host.me, host.node.router, self._estimate_ns, host.speed)
@@ -367,7 +373,7 @@ class ExecutorPool:
             return ""
         request = self._request(replace(self._spec, estimate_s=ahead_ns / SECOND, limits=Limits()))
         candidate = Candidate(worker.node, 1, 0, 1.0, 0, 0)
-        reason = PlacementConstraints(self._node.router).reasons(request, [candidate], now.mission)
+        reason = PlacementConstraints(self._node.cluster).reasons(request, [candidate], now.mission)
         return reason.get(worker.node, "").removesuffix(", before the shard would end")
 
     def _yield_slots(self, wanted: Container[NodeId], now: PoolTime) -> None:
@@ -515,7 +521,10 @@ class ExecutorPool:
             if job.running and job.name not in own:
                 held[job.shards[0].holder].append(job.row.spec.limits)
         free = [
-            (each, room_for(limits, each, memory_of(self._node.router, each.node), held[each.node]))
+            (
+                each,
+                room_for(limits, each, memory_of(self._node.cluster, each.node), held[each.node]),
+            )
             for each in able
         ]
         most = min(WORKERS_MAX, max((count for _, count in free), default=0))
@@ -523,7 +532,7 @@ class ExecutorPool:
 
     def _fill(self, indexes: list[int], slots: list[Candidate], now: PoolTime) -> None:
         """Submit workers, each with its own share of the free slots, so that none has to queue."""
-        constraints = PlacementConstraints(self._node.router)
+        constraints = PlacementConstraints(self._node.cluster)
         for turn, index in enumerate(indexes):
             if not self._spec.placement.spread:
                 self._submit(index, slots[turn :: len(indexes)], now)

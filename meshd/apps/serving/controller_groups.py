@@ -72,7 +72,9 @@ class ControllerGroups:
         """Callback for each model of whose end this daemon learns."""
         policy = context.plan_source.policy if context.plan_source else None
         node = context.node
-        self.coverage_reader = CoverageReader(context.me, node.router, node.scheduler.loads, policy)
+        self.coverage_reader = CoverageReader(
+            context.me, node.router, node.cluster, node.scheduler.loads, policy
+        )
         self._context = context
         self._controllers = controllers
         failures = context.restore_failures

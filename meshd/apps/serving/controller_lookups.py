@@ -25,7 +25,9 @@ class ControllerLookups:
         node = context.node
         zones = node.roll_calls.directory if node.roll_calls else None
         self._context = context
-        self._scout = Scout(context.me, PacketLabel.MODEL_SCOUT, node.router, zones, Random(0))
+        self._scout = Scout(
+            context.me, PacketLabel.MODEL_SCOUT, node.router, node.cluster, zones, Random(0)
+        )
         self._announce_at: dict[int, Instant] = {}
         """The time at which each model, by its id, is next announced."""
 
@@ -41,16 +43,15 @@ class ControllerLookups:
     def _stations_due(self, controller: ModelController, now: Instant) -> list[int]:
         """Return the ground stations at a model's places, if it is time to announce it to them."""
         router = self._context.node.router
+        cluster = self._context.node.cluster
         source = self._context.plan_source
         model = controller.deployment.spec.id
         self._announce_at = {each: at for each, at in self._announce_at.items() if at > now}
         if router.gossip_hops is None or source is None or model in self._announce_at:
             return []
-        self._announce_at[model] = now + router.cluster.pace.stretch(ANNOUNCE_NS)
-        own = router.cluster.directory.site(self._context.me)
+        self._announce_at[model] = now + cluster.pace.stretch(ANNOUNCE_NS)
+        own = cluster.directory.site(self._context.me)
         stations = [s for s in range(source.sky.n_satellites, source.sky.n_sites) if s != own]
         regions = (place.region for place in controller.deployment.places if place.region)
-        inside = (
-            router.cluster.geometry.sites_inside([region], stations, [now]) for region in regions
-        )
+        inside = (cluster.geometry.sites_inside([region], stations, [now]) for region in regions)
         return sorted(set().union(*inside))

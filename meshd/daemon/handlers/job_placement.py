@@ -180,12 +180,12 @@ def assess_nodes(
     delays = router.peek_delays_from(context.me, now)
     to_sink = router.peek_delays_from(request.sink, now)
     scheduler_delays = SchedulerDelays(request.work.kind, delays, to_sink)
-    constraints = PlacementConstraints(router)
+    constraints = PlacementConstraints(node.cluster)
     standing: dict[NodeId, Candidate | str] = {}
     for member in sorted(
-        router.cluster.directory.members, key=lambda member: (delays.get(member, NEVER_NS), member)
+        node.cluster.directory.members, key=lambda member: (delays.get(member, NEVER_NS), member)
     ):
-        if member in router.cluster.directory.suspects:
+        if member in node.cluster.directory.suspects:
             standing[member] = LEFT if node.membership.verdict(member) == "left" else SUSPECTED
         else:
             standing[member] = loads.assess(member, scheduler_delays, now)

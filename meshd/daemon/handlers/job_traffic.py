@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from meshd.cluster.blob_traffic import is_in_orbit, total_traffic
+from meshd.cluster.cluster import Cluster
 from meshd.daemon.api.schema.jobs import JobTraffic
 from meshd.node.requests.job_waits import counted
 from meshd.routing.router import Router
@@ -17,6 +18,7 @@ from protocols.types import Cid, NodeId
 
 def measured_traffic(
     router: Router,
+    cluster: Cluster,
     view: JobView,
     guardians: Sequence[NodeId],
     copies: Mapping[NodeId, Traffic],
@@ -37,17 +39,16 @@ def measured_traffic(
     unknown = [f"{counted(unsigned, 'shard')} without a receipt at this node"] if unsigned else []
     if hosted := sum(is_child(receipt.job) for _, receipt in runs):
         unknown.append(f"the transfers to the hosts of {counted(hosted, 'shard')} in child jobs")
-    if not router.cluster.geometry.names:
+    if not cluster.geometry.names:
         return JobTraffic(None, None, None, byte_hops, unknown)
     unmeasured = sum(
-        row.traffic is None
-        and not all(map(router.cluster.directory.knows, (receipt.node, guardians[0])))
+        row.traffic is None and not all(map(cluster.directory.knows, (receipt.node, guardians[0])))
         for row, receipt in runs
         if receipt.input_byte_hops and not is_child(receipt.job)
     )
     if unmeasured:
         unknown.append(f"the inputs of {counted(unmeasured, 'shard')} on unknown or outdated nodes")
-    results = [_result_traffic(router, view.sink, *run, size_of) for run in runs]
+    results = [_result_traffic(router, cluster, view.sink, *run, size_of) for run in runs]
     if unsized := results.count(None):
         unknown.append(f"{counted(unsized, 'result')} with files that only the sink has")
     silent = [node for node in guardians if node != view.row.home and node not in copies]
@@ -61,6 +62,7 @@ def measured_traffic(
 
 def _result_traffic(
     router: Router,
+    cluster: Cluster,
     sink: NodeId,
     row: ShardRow,
     receipt: WorkReceipt,
@@ -77,7 +79,7 @@ def _result_traffic(
     if None in archives:
         return None
     size = min(row.byte_hops, receipt.output_bytes + sum(filter(None, archives)))
-    directory = router.cluster.directory
+    directory = cluster.directory
     grounded = [not is_in_orbit(directory, node) for node in (receipt.node, sink)]
     # A node without a site is wired to a station, and that link is of none of the three kinds.
     wired = sum(

@@ -229,7 +229,9 @@ class NodesApi:
             *router.plan_ids,
             sites=self._context.lattice.spec.lattice.n_sites,
             contacts=len(peers),
-            contacts_unknown=sum(router.cluster.directory.node_at(site) is None for site in peers),
+            contacts_unknown=sum(
+                self._node.cluster.directory.node_at(site) is None for site in peers
+            ),
         )
 
     def _plan(self) -> PlanSummary | None:
@@ -351,12 +353,13 @@ class NodesApi:
         has a standing link.
         """
         router = self._node.router
-        site = router.cluster.directory.site(node)
+        cluster = self._node.cluster
+        site = cluster.directory.site(node)
         if site is None or router.node_index.vertex.get(node) in router.overlay.standing:
             return None
-        if router.cluster.geometry.peers_of(site, now):
+        if cluster.geometry.peers_of(site, now):
             return None
-        contacts = router.cluster.geometry.contacts_of(site, now, now + HOUR)
+        contacts = cluster.geometry.contacts_of(site, now, now + HOUR)
         return next((contact.begin for contact in contacts if contact.begin > now), None)
 
 

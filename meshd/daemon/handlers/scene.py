@@ -325,8 +325,8 @@ class SceneApi:
         )
         standing = any(v in dict(router.overlay.standing.get(u, ())) for u, v in pairwise(vertices))
         if not standing and None not in (
-            router.cluster.directory.site(a),
-            router.cluster.directory.site(b),
+            self._cluster.directory.site(a),
+            self._cluster.directory.site(b),
         ):
             return None
         begin_s, finish_s = (edge / SECOND for edge in request.frame)

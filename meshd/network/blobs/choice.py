@@ -14,6 +14,7 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from meshd.cluster.blob_traffic import is_in_orbit
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import TRANSFER
 from meshd.core import BlobWanted
 from meshd.routing.earliest_arrival import transmission_ns
@@ -149,9 +150,14 @@ class SourceCosts:
     """
 
     def __init__(
-        self, me: NodeId, router: Router, backlog_bytes: Callable[[NodeId, int], int]
+        self,
+        me: NodeId,
+        router: Router,
+        cluster: Cluster,
+        backlog_bytes: Callable[[NodeId, int], int],
     ) -> None:
         self._me = me
+        self._cluster = cluster
         self._router = router
         self._backlog_bytes = backlog_bytes
         self._routes: dict[NodeId, _Route] = {}
@@ -194,14 +200,14 @@ class SourceCosts:
 
     def _predict(self, node: NodeId, now: Instant) -> _Route:
         router = self._router
-        if router.cluster.directory.is_gone(node):
+        if self._cluster.directory.is_gone(node):
             return _Route(Reach.NO_ROUTE)
         window = router.exchange_window(node, now)
         path = router.predict(node, self._me, window.begin)
         if path is None:
             return _Route(Reach.NO_ROUTE)
         gap_ns = window.begin - now + window.wait_ns
-        sides = pairwise(is_in_orbit(router.cluster.directory, each) for each in path.path)
+        sides = pairwise(is_in_orbit(self._cluster.directory, each) for each in path.path)
         weight = GROUND_WEIGHT if any(a != b for a, b in sides) else 1
         reach = Reach.BEHIND_GAP if gap_ns else Reach.IN_CONTACT
         return _Route(reach, gap_ns + 2 * path.travel_ns, bottleneck_bps(router, path) / weight)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import TRANSFER
 from meshd.core import CloseBlob, Effect
 from meshd.network.blobs.fetch import BlobFetch
@@ -24,8 +25,13 @@ class FetchQueues:
     """
 
     def __init__(
-        self, me: NodeId, router: Router, run: Callable[[BlobFetch, Instant], list[Effect]]
+        self,
+        me: NodeId,
+        router: Router,
+        cluster: Cluster,
+        run: Callable[[BlobFetch, Instant], list[Effect]],
     ) -> None:
+        self._cluster = cluster
         self._router = router
         self._rates = RouteRates(me, router)
         self._run = run
@@ -55,7 +61,7 @@ class FetchQueues:
         """Add a fetch to the queue of its source, and return the source."""
         source = self.sources.get(fetch.source)
         if source is None:
-            source = BlobSource(fetch.source, self._router, self._rates, now)
+            source = BlobSource(fetch.source, self._router, self._cluster, self._rates, now)
             self.sources[fetch.source] = source
             self.note_review(source)
         source.add(fetch, is_first=is_first)

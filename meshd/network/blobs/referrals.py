@@ -17,6 +17,7 @@ from itertools import islice
 from typing import TypeAlias
 
 from meshd.cluster.blob_traffic import is_in_orbit
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.core import OwnerKind
 from meshd.network.blobs.holds import Holds
@@ -83,10 +84,10 @@ _Tree: TypeAlias = dict[NodeId, _Fetcher]
 class Referrals:
     """Decides which requesters of a blob are served, and which are sent to another holder."""
 
-    def __init__(self, me: NodeId, router: Router, holds: Holds) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, holds: Holds) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._holds = holds
         self._trees: dict[Cid, _Tree] = {}
         """The fetchers of each blob. Those that the server serves are in order of seniority."""
@@ -130,7 +131,7 @@ class Referrals:
         router = self._router
         tree = self._trees[cid]
         if tree.keys() <= {peer} or (
-            not router.has_lasers and is_in_orbit(router.cluster.directory, peer)
+            not router.has_lasers and is_in_orbit(self._cluster.directory, peer)
         ):
             return None
         route = router.predict(self._me, peer, now)

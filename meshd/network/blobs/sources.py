@@ -11,6 +11,7 @@ from collections import OrderedDict
 from itertools import accumulate, islice
 from math import inf
 
+from meshd.cluster.cluster import Cluster
 from meshd.network.blobs.fetch import BlobFetch
 from meshd.network.blobs.paths import WINDOW_FIRST, DeliveryRate
 from meshd.routing.earliest_arrival import transmission_ns
@@ -40,10 +41,12 @@ REVIEW_GAP_NS = SECOND
 class BlobSource:
     """The queue of fetches from one node, and the predicted contact with that node."""
 
-    def __init__(self, node: NodeId, router: Router, rates: RouteRates, now: Instant) -> None:
+    def __init__(
+        self, node: NodeId, router: Router, cluster: Cluster, rates: RouteRates, now: Instant
+    ) -> None:
         self.node = node
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._rates = rates
         self._queues: dict[int, OrderedDict[Cid, BlobFetch]] = {}
         """All fetches from the node, whether they run or not, by priority and then by age."""

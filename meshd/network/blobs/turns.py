@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import NamedTuple, TypeAlias
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import MULTIPATH
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import REUSE_NS, THIN_BPS, bottleneck_bps
@@ -48,13 +49,13 @@ class SharedLink(NamedTuple):
 
 
 def shared_link(
-    router: Router, me: NodeId, peer: NodeId, size: int, now: Instant
+    router: Router, cluster: Cluster, me: NodeId, peer: NodeId, size: int, now: Instant
 ) -> SharedLink | None:
     """Return the link on which a blob for a peer takes turns, or None if it is sent at once.
 
     The link must have a planned rate that is not thin, and no later link may be slower.
     """
-    if size <= CHUNK_BYTES_MAX or not router.cluster.geometry.names:
+    if size <= CHUNK_BYTES_MAX or not cluster.geometry.names:
         return None
     route = router.predict(me, peer, now)
     if route is None or not route.hops or route.is_estimate or MULTIPATH.is_gap(route.wait_ns):
@@ -94,15 +95,16 @@ class _Turn:
 class Turns:
     """Holds the piece requests of a transfer while better-ranked transfers fill its link."""
 
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster) -> None:
         self._me = me
+        self._cluster = cluster
         self._router = router
         self._turns: dict[tuple[NodeId, Cid], _Turn] = {}
         self._arrivals = count()
         self._waiting: dict[_Turn, None] = {}
         self._sending: dict[_Turn, None] = {}
         self._held = 0
-        self._held_max = router.cluster.directory.budget_of(me).scale(HELD_MAX)
+        self._held_max = cluster.directory.budget_of(me).scale(HELD_MAX)
         self.progress = 0
         """Number of pieces of ranked transfers that have left."""
 
@@ -118,7 +120,7 @@ class Turns:
         turn = self._turn_of(peer, want.cid, want.state)
         turn.rank = (-want.state.priority, turn.rank[1])
         if now >= turn.link_until:
-            turn.link = shared_link(self._router, self._me, peer, size, now)
+            turn.link = shared_link(self._router, self._cluster, self._me, peer, size, now)
             turn.link_until = now + REUSE_NS
         if turn.link is None and not turn.held:
             return False

@@ -101,13 +101,20 @@ class FileListings:
     def __init__(self, context: NodeContext, own: PublishedFiles) -> None:
         self._blob_holders = context.blob_holders
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._own = own
         self._courier = Courier(
-            me, PacketLabel.FILE_LISTINGS, FILE_PORT, FILE, router, Priority.INTERACTIVE
+            me,
+            PacketLabel.FILE_LISTINGS,
+            FILE_PORT,
+            FILE,
+            router,
+            context.cluster,
+            Priority.INTERACTIVE,
         )
-        real_ns = max(context.pace.real_ns(POLL_NS), SECOND)
-        self._poll_ns = context.pace.stretch(real_ns)
+        real_ns = max(context.cluster.pace.real_ns(POLL_NS), SECOND)
+        self._poll_ns = context.cluster.pace.stretch(real_ns)
         """The interval between requests, which is a real second at a high speed."""
         self.retries: RetryQueue[NodeId, FileMessage] = context.retry_queues.new(
             self._courier, Backoff(real_ns, real_ns)
@@ -195,7 +202,7 @@ class FileListings:
         return [Persist(EXCLUDED_ROW.prefix + node, None)]
 
     def _says_it_has_files(self, node: NodeId) -> bool:
-        member = self._router.cluster.directory.members.get(node)
+        member = self._cluster.directory.members.get(node)
         return member is not None and FILES in member.presence.features
 
     def _forget(self, node: NodeId) -> list[Effect]:
@@ -217,7 +224,7 @@ class FileListings:
         presence of a far node in a lattice may be old.
         """
         self._is_following |= wanted.follow
-        members = self._router.cluster.directory.members
+        members = self._cluster.directory.members
         if wanted.nodes:
             nodes = {node for node in wanted.nodes if node in members}
         else:
@@ -233,7 +240,7 @@ class FileListings:
     def _ask(self, node: NodeId, now: Instant) -> list[Effect]:
         """Send a request that waits for the next contact, and schedule the one after it."""
         listing = self._listings[node]
-        steady = self._router.cluster.steady.read(now)
+        steady = self._cluster.steady.read(now)
         trip = None if listing.is_excluded else self._router.round_trip(node, now)
         listing.is_awaited = trip is not None and self._router.is_reachable(node, now, PLACEMENT)
         if trip is None:
@@ -302,7 +309,7 @@ class FileListings:
             # If even the whole list was wrong, the next attempt waits for the next poll.
             return effects if was_wrong else [*self._ask(node, now), *effects]
         # The publisher's clock may be wrong, but it replied between the request and now.
-        steady = self._router.cluster.steady.read(now)
+        steady = self._cluster.steady.read(now)
         listing.as_of = min(steady, max(changes.until, listing.asked_at, listing.as_of))
         listing.asked_at = 0
         if not table.files and not self._says_it_has_files(node):

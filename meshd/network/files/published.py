@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     BlobDamaged,
     BlobStored,
@@ -31,7 +32,6 @@ from meshd.network.blobs.blobs import Blobs
 from meshd.network.files.names import name_fault
 from meshd.network.files.table import FileTable
 from meshd.network.files.usage import AnyFile, FileUsage, NewFile
-from meshd.routing.router import Router
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.files import CHANGES_MAX, SECOND_COPY, FileChanges, OutputFile, PublishedFile
 from protocols.types import HOUR, SECOND, Cid, Instant, NodeId
@@ -105,7 +105,7 @@ class PublishedFiles:
     def __init__(
         self,
         me: NodeId,
-        router: Router,
+        cluster: Cluster,
         blobs: Blobs,
         store_bytes: int = 0,
         retention: Retention = KEEP_ALL,
@@ -124,7 +124,7 @@ class PublishedFiles:
         self._withdraw_at: Instant | None = None
         """The time at which the advertisement ends, or None while there are files."""
         self._me = me
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._blobs = blobs
         self.holds = blobs.holds
         self._table = FileTable(FILE_ROW.prefix)

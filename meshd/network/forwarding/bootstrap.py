@@ -71,10 +71,10 @@ class Bootstrap:
     ) -> None:
         self._neighbours = neighbours
         self._router = neighbours.router
-        self._cluster = neighbours.router.cluster
+        self._cluster = neighbours.cluster
         self._seeds = Seeds(configured)
         neighbours.seeds = self._seeds
-        self._gaps = PlannedGaps(neighbours.me, neighbours.router)
+        self._gaps = PlannedGaps(neighbours.me, neighbours.router, neighbours.cluster)
         self._former: dict[NodeId, tuple[str, ...]] = {}
         """Last known addresses of each node that was a neighbour before the restart."""
         self._requested: dict[NodeId, None] = {}

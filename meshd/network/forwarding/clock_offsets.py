@@ -14,9 +14,9 @@ import msgspec
 
 import protocols
 from meshd.cluster.clocks import AGREEMENT_NS, CORRECTION_MAX_NS, correction_ns
+from meshd.cluster.cluster import Cluster
 from meshd.core import ClockMeasured, Effect, Note, SendFrame
 from meshd.network.forwarding.handshake import Neighbour
-from meshd.routing.router import Router
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.forward import Hop, Packet
 from protocols.link import Heartbeat, Hello
@@ -46,9 +46,9 @@ class _Estimate:
 class LinkClocks:
     """Keeps the clock offset across each ready link, and measures it again when it is in doubt."""
 
-    def __init__(self, router: Router) -> None:
-        self._cluster = router.cluster
-        self._fresh_ns = router.cluster.pace.stretch(FRESH_NS)
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._fresh_ns = cluster.pace.stretch(FRESH_NS)
         self._links: dict[LinkId, _Estimate] = {}
 
     def measure(

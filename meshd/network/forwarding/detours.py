@@ -16,6 +16,7 @@ from itertools import pairwise
 
 import msgspec
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect
 from meshd.network.forwarding.custody import Custody, CustodyStore
 from meshd.network.forwarding.fair_queue import Flow
@@ -80,11 +81,16 @@ class Detours:
     """Chooses the path of each datagram that this node sends."""
 
     def __init__(
-        self, me: NodeId, router: Router, custody: CustodyStore, full_links: FullLinks
+        self,
+        me: NodeId,
+        router: Router,
+        cluster: Cluster,
+        custody: CustodyStore,
+        full_links: FullLinks,
     ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._full_links = full_links
         self._destinations: dict[NodeId, _Paths] = {}
         self._custody = custody

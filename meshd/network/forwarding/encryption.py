@@ -9,6 +9,7 @@ from contextlib import suppress
 from enum import Enum, auto
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.echo import PING_PORT, PONG_PORT
 from meshd.routing.router import Router
@@ -46,10 +47,14 @@ class Encryption:
     """
 
     def __init__(
-        self, router: Router, authenticator: Authenticator, cipher: Cipher | None = None
+        self,
+        router: Router,
+        cluster: Cluster,
+        authenticator: Authenticator,
+        cipher: Cipher | None = None,
     ) -> None:
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._authenticator = authenticator
         self._cipher = cipher
 

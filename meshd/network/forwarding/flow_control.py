@@ -6,6 +6,7 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import TRANSFER
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.network.forwarding.custody import Custody, CustodyStore
@@ -49,9 +50,9 @@ class LaneVerdict(Enum):
 class FlowControl:
     """Moves the packets of a `CustodyStore` through the queues and windows of their lanes."""
 
-    def __init__(self, router: Router, custody: CustodyStore) -> None:
+    def __init__(self, router: Router, cluster: Cluster, custody: CustodyStore) -> None:
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._custody = custody
 
     def offer(self, custody: Custody, hop: NextHop, now: Instant) -> LaneVerdict:

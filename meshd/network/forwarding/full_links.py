@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import PayloadOffered
 from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.fair_queue import Flow
@@ -75,10 +76,10 @@ class _Notified:
 class FullLinks:
     """Writes and reads `Backlog` notices, and predicts the waits of this node's packets."""
 
-    def __init__(self, me: NodeId, router: Router, custody: CustodyStore) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, custody: CustodyStore) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._custody = custody
         self._ids = PacketIds(me, PacketLabel.FULL_LINKS)
         self._notified: dict[tuple[NodeId, Priority, Flow], _Notified] = {}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.node_index import pairs_of
 from meshd.core import Effect, Note
 from meshd.network.forwarding.custody import Custody, CustodyStore
@@ -33,11 +34,17 @@ class LearningRouter:
     """
 
     def __init__(
-        self, me: NodeId, router: Router, neighbours: Neighbours, custody: CustodyStore, seed: int
+        self,
+        me: NodeId,
+        router: Router,
+        cluster: Cluster,
+        neighbours: Neighbours,
+        custody: CustodyStore,
+        seed: int,
     ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._neighbours = neighbours
         self._custody = custody
         self.seed = seed
@@ -187,7 +194,5 @@ class LearningRouter:
             overlay = overlay.with_dead(pairs_of(vertex, packet.dead))
         queued = self._custody.queued_bytes().items()
         load = {vertex[node]: size for node, size in queued if node in vertex}
-        seen = (
-            None if packet is None else view_of_packet(packet, router.cluster.directory.site, now)
-        )
+        seen = None if packet is None else view_of_packet(packet, self._cluster.directory.site, now)
         return RoutingView(self._plan, overlay, now, load, packet=seen)

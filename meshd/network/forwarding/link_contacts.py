@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect, SendFrame
 from meshd.network.forwarding.clock_offsets import LinkClocks
 from meshd.network.forwarding.handshake import Neighbour
@@ -27,9 +28,11 @@ A link that goes down within this time of the contact's end is not treated as a 
 class LinkContacts:
     """Tracks whether each link serves a contact, is being probed, or has outlasted its contact."""
 
-    def __init__(self, router: Router, passes: Passes, clocks: LinkClocks) -> None:
+    def __init__(
+        self, router: Router, cluster: Cluster, passes: Passes, clocks: LinkClocks
+    ) -> None:
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._passes = passes
         self._clocks = clocks
         self._contact_ends: dict[LinkId, Instant] = {}

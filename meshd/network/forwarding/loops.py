@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.network.forwarding.clock_offsets import expiry
 from meshd.routing.route_cache import DeadLinks
@@ -30,7 +31,9 @@ for `LINK_NEWS_NS`. Backtracking several hops in a row counts as one turn.
 """
 
 
-def links_to_give_up(me: NodeId, router: Router, packet: Packet, now: Instant) -> DeadLinks:
+def links_to_give_up(
+    me: NodeId, router: Router, cluster: Cluster, packet: Packet, now: Instant
+) -> DeadLinks:
     """Return the links by which a packet has left this node before, only to come back.
 
     If clocks differ, a link is spared at the first return unless another route is about as quick.
@@ -38,7 +41,7 @@ def links_to_give_up(me: NodeId, router: Router, packet: Packet, now: Instant) -
     """
     taken = [(me, after.node) for hop, after in pairwise(packet.hops) if hop.node == me]
     links = tuple(link for link in taken if link not in packet.dead)
-    if len(taken) != 1 or router.ruled_plan or not router.cluster.clocks.differs_along(packet.hops):
+    if len(taken) != 1 or router.ruled_plan or not cluster.clocks.differs_along(packet.hops):
         return links
     size_bytes = len(packet.payload)
     best = router.next_hop(packet.destination, now, packet.dead, size_bytes)
@@ -47,7 +50,7 @@ def links_to_give_up(me: NodeId, router: Router, packet: Packet, now: Instant) -
     return () if is_needed else links
 
 
-def circling_until(me: NodeId, router: Router, packet: Packet) -> Instant:
+def circling_until(me: NodeId, cluster: Cluster, packet: Packet) -> Instant:
     """Return the time until which a packet caught in a routing loop must pause, or 0 for no pause.
 
     A packet pauses only at the node where it turns back for the `RETURNS_MAX`-th time, and only
@@ -62,5 +65,5 @@ def circling_until(me: NodeId, router: Router, packet: Packet) -> Instant:
     returns = [after and not before for before, after in pairwise(is_known)]
     if not returns[-1] or sum(returns) != RETURNS_MAX:
         return 0
-    until = packet.hops[-1].arrived_at + router.cluster.pace.stretch(LINK_NEWS_NS)
+    until = packet.hops[-1].arrived_at + cluster.pace.stretch(LINK_NEWS_NS)
     return until if until + LINK_NEWS_NS < expiry(packet) else 0

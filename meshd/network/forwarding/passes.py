@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS, PASS_TOLERANCE_NS, PROMPT
 from meshd.core import Effect, PassMissed, Publish, StatementAccepted
 from meshd.network.forwarding.dialing import DIAL_TIMEOUT_NS, SETUP_LIGHT_TIMES, light_allowance_ns
@@ -53,10 +54,12 @@ class Passes:
         tolerance_ns: The length of the margins before and after each predicted contact.
     """
 
-    def __init__(self, me: NodeId, router: Router, tolerance_ns: Duration) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, cluster: Cluster, tolerance_ns: Duration
+    ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._tolerance_ns = tolerance_ns
         self._started_at: Instant | None = None
         self._is_pass: dict[NodeId, tuple[Instant, bool]] = {}
@@ -189,7 +192,7 @@ class Passes:
             if contact.begin - self._tolerance_ns > until:
                 return
             is_near = now < contact.begin or 0 <= now - contact.finish < self._tolerance_ns
-            if is_near and (node := router.cluster.directory.node_at(contact.peer)) is not None:
+            if is_near and (node := self._cluster.directory.node_at(contact.peer)) is not None:
                 yield node, max(now, self._tolerated(contact)[0])
 
     def _delays_contact(self, node: NodeId, now: Instant) -> bool:

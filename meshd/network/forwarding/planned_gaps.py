@@ -11,6 +11,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect, Persist
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.routing.router import Router
@@ -38,10 +39,10 @@ JOINED_ROW = RowKind("joined/", packed(JoinRecord), RowPolicy.FACT)
 class PlannedGaps:
     """Knows whether this node has joined, and whether the plan predicts that it has no link."""
 
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._record: JoinRecord | None = None
         self._is_stored = False
         self._has_had_link = False
@@ -104,9 +105,9 @@ class PlannedGaps:
             return False
         router = self._router
         occupied = self._record.occupied
-        names = router.cluster.geometry.names
+        names = self._cluster.geometry.names
         return not any(
-            occupied is None or router.cluster.directory.node_at(site) or names[site] in occupied
+            occupied is None or self._cluster.directory.node_at(site) or names[site] in occupied
             for site in router.planned_peers(now).sites
         )
 
@@ -117,7 +118,7 @@ class PlannedGaps:
         that it remembers may be outdated.
         """
         router = self._router
-        nodes = filter(None, map(router.cluster.directory.node_at, router.planned_peers(now).sites))
+        nodes = filter(None, map(self._cluster.directory.node_at, router.planned_peers(now).sites))
         passes = [router.awaits_pass(node, now) for node in nodes]
         return self._has_had_link and bool(passes) and all(passes)
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PayloadOffered
 from meshd.network.forwarding.echo import PING_PORT
 from meshd.routing.peer_lookups import LOOKUP_LIFETIME_NS
-from meshd.routing.router import Router
 from protocols.forward import PacketIds, addressed_site
 from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Instant, NodeId
@@ -44,10 +44,10 @@ class _SiteLookup:
 class PresenceLookups:
     """Pings unknown destinations, and holds payloads for site addresses until those answer."""
 
-    def __init__(self, me: NodeId, router: Router) -> None:
-        self._cluster = router.cluster
+    def __init__(self, me: NodeId, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._ids = PacketIds(me, PacketLabel.PRESENCE_LOOKUPS)
-        self._patience_ns = router.cluster.pace.stretch(LOOKUP_LIFETIME_NS)
+        self._patience_ns = cluster.pace.stretch(LOOKUP_LIFETIME_NS)
         self._unknown: dict[NodeId, Instant] = {}
         """The time at which each unknown node is looked up, in ascending order."""
         self._sites: dict[NodeId, _SiteLookup] = {}

@@ -7,6 +7,7 @@ pieces singly.
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing.router import Router
@@ -24,9 +25,11 @@ UNPLANNED_RUN_NS = 200 * MILLISECOND
 class RunGate:
     """Keeps runs off the links that are too slow for them, or lead to an earlier release."""
 
-    def __init__(self, router: Router, neighbours: Neighbours, custody: CustodyStore) -> None:
+    def __init__(
+        self, router: Router, cluster: Cluster, neighbours: Neighbours, custody: CustodyStore
+    ) -> None:
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._neighbours = neighbours
         self._custody = custody
 

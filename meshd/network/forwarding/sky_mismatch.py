@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect, Note
 from meshd.network.forwarding.handshake import Neighbour
 from meshd.network.forwarding.passes import Passes
@@ -37,9 +38,9 @@ class _PeerView(NamedTuple):
 class SkyMismatches:
     """Compares this node's sky with those of its peers, and keeps what their plans predict."""
 
-    def __init__(self, router: Router, passes: Passes) -> None:
+    def __init__(self, router: Router, cluster: Cluster, passes: Passes) -> None:
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._passes = passes
         self.plan_ids = router.plan_ids
         """The constellation digest and policy string of this node's plan, as sent in its hello."""
@@ -75,17 +76,18 @@ class SkyMismatches:
         router = self._router
         if not (self._differs(theirs) and router.is_booked_only):
             return False
-        if theirs.node not in router.cluster.directory.members:
-            return all(map(router.cluster.directory.node_at, router.planned_peers(now).sites))
+        if theirs.node not in self._cluster.directory.members:
+            return all(map(self._cluster.directory.node_at, router.planned_peers(now).sites))
         is_booked = router.contact(theirs.node, now) or self._passes.margin(theirs.node, now)
         return self._needs_booking(theirs.node) and not is_booked
 
     def _needs_booking(self, node: NodeId) -> bool:
         """Return whether a known node may link to this one only during booked passes."""
         router = self._router
-        if not router.is_booked_only or node not in router.cluster.directory.members:
+        cluster = self._cluster
+        if not router.is_booked_only or node not in cluster.directory.members:
             return False
-        return not router.cluster.geometry.is_ground(router.cluster.directory.site(node))
+        return not cluster.geometry.is_ground(cluster.directory.site(node))
 
     def classify(self, link: Neighbour, theirs: Hello, now: Instant) -> Neighbour:
         """Return a link as standing, planned or unforeseen, given the peer's latest answer."""

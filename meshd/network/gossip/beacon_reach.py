@@ -6,6 +6,7 @@ and distant nodes later or never, because a probe finds out whether a distant no
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.network.gossip.peer import FLUSH_NS
 from meshd.routing.router import Router
 from protocols.record import Beacon
@@ -96,12 +97,12 @@ def load_hops(members: int) -> int:
     return ROUTINE_HOPS if members > SMALL_MESH_MEMBERS else BEACON_HOPS
 
 
-def has_horizon(router: Router) -> bool:
+def has_horizon(router: Router, cluster: Cluster) -> bool:
     """Return whether routine beacons stop after `ROUTINE_HOPS` in this router's mesh.
 
     A fleet without lasers limits its beacons by split horizon instead.
     """
-    return load_hops(len(router.cluster.directory.members)) < BEACON_HOPS and router.has_lasers
+    return load_hops(len(cluster.directory.members)) < BEACON_HOPS and router.has_lasers
 
 
 def relay_wait_ns(beacon: Beacon, now: Instant) -> Duration:

@@ -157,7 +157,7 @@ class Gossip:
         trust: Trust,
         scope: GossipScope,
     ) -> None:
-        self._clocks = context.clocks
+        self._clocks = context.cluster.clocks
         self._scope = scope
         me = self._me = context.me
         self._own_tags = tuple(tag_of(me, kind) for kind in _OWN_KINDS)
@@ -165,9 +165,9 @@ class Gossip:
         self._signer = signer
         self._verifier = verifier
         self._trust = trust
-        local_health = self._local_health = context.local_health
+        local_health = self._local_health = context.cluster.local_health
         self._pending = PendingStatements()
-        self._saved = SavedStatements(me, context.steady)
+        self._saved = SavedStatements(me, context.cluster.steady)
         self._rows: list[Effect] = []
         """Writes and notes produced while handling the current event.
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from meshd.cluster.cluster import Cluster
 from meshd.network.gossip.beacon_reach import BEACON_HOPS, ROUTINE_HOPS, BeaconReach, has_horizon
 from meshd.routing.router import Router
 from protocols.bounds import HOPS_EVERYWHERE
@@ -64,18 +65,21 @@ class GossipScope:
         return min(wanted_ns, self.ttl_max_ns)
 
 
-def scope_of(router: Router) -> GossipScope:
+def scope_of(router: Router, cluster: Cluster) -> GossipScope:
     """Return the scope of gossip that gives a router what it needs to know."""
     if router.gossip_hops is None:
         return GossipScope(
-            relays_beacon=partial(_relays_beacon, router), has_horizon=partial(has_horizon, router)
+            relays_beacon=partial(_relays_beacon, router, cluster),
+            has_horizon=partial(has_horizon, router, cluster),
         )
     kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule, HealthReport)
-    ttl_ns = router.cluster.pace.stretch(NEIGHBOURHOOD_TTL_NS)
+    ttl_ns = cluster.pace.stretch(NEIGHBOURHOOD_TTL_NS)
     return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)
 
 
-def _relays_beacon(router: Router, author: NodeId, peer: NodeId, is_near: bool) -> bool:
+def _relays_beacon(
+    router: Router, cluster: Cluster, author: NodeId, peer: NodeId, is_near: bool
+) -> bool:
     """Apply split horizon to the beacons of a fleet without lasers.
 
     Its stations are all linked to each other, or not at all, so flooding would send each beacon
@@ -84,6 +88,6 @@ def _relays_beacon(router: Router, author: NodeId, peer: NodeId, is_near: bool) 
     """
     if router.has_lasers:
         return True
-    is_ground = router.cluster.geometry.is_ground
-    site_of = router.cluster.directory.site
+    is_ground = cluster.geometry.is_ground
+    site_of = cluster.directory.site
     return is_near and is_ground(site_of(peer)) and not is_ground(site_of(author))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     Effect,
     Event,
@@ -36,14 +37,14 @@ class Letters:
         seed: The source of a new disk's epoch and of packet ids. It must differ at each start.
     """
 
-    def __init__(self, me: NodeId, router: Router, seed: int = 0) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, seed: int = 0) -> None:
         rng = Random(seed)
-        self.outbox = LetterOutbox(me, router, rng)
-        self.mailbox = Mailbox(router.cluster.steady)
-        self._clocks = router.cluster.clocks
+        self.outbox = LetterOutbox(me, router, cluster, rng)
+        self.mailbox = Mailbox(cluster.steady)
+        self._clocks = cluster.clocks
         self._blocked = ""
         """Error code for why the store cannot accept incoming letters at present; "" if it can."""
-        self._receipts = ReceiptSender(me, router, rng)
+        self._receipts = ReceiptSender(me, router, cluster, rng)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event and return its effects, with all `Persist` effects first.

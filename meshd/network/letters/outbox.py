@@ -11,6 +11,7 @@ import msgspec
 
 import protocols
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS, PROMPT, TRANSFER, UNROUTED_RETRY_NS
 from meshd.core import (
     Effect,
@@ -144,11 +145,11 @@ class LetterInTransit:
 class LetterOutbox:
     """Stores outgoing letters and retransmits each until it is acknowledged or expires."""
 
-    def __init__(self, me: NodeId, router: Router, rng: Random) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, rng: Random) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
-        self._pace = router.cluster.pace
+        self._cluster = cluster
+        self._pace = cluster.pace
         self._rates = RouteRates(me, router)
         self._ids = PacketIds(me, PacketLabel.LETTERS, rng.getrandbits(PACKET_NONCE_BITS))
         self._sending: dict[PacketId, LetterInTransit] = {}
@@ -160,7 +161,7 @@ class LetterOutbox:
         self._settled: OrderedDict[PacketId, str] = OrderedDict()
         self._letter_of_packet: dict[PacketId, PacketId] = {}
         """Map from the id of each packet in flight to the id of the letter that it carries."""
-        self._numbering = StreamNumbering(router.cluster.steady, rng)
+        self._numbering = StreamNumbering(cluster.steady, rng)
 
     @property
     def count(self) -> int:

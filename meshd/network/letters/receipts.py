@@ -11,6 +11,7 @@ from random import Random
 from typing import NamedTuple
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import TRANSFER
 from meshd.core import Effect, PayloadLost, PayloadOffered
 from meshd.network.letters.outbox import LETTER_PORT, PACKET_NONCE_BITS, ROUTING_CODES
@@ -42,10 +43,10 @@ class _Delivery(NamedTuple):
 class ReceiptSender:
     """Sends receipts, and keeps those of stored letters that found no route until one appears."""
 
-    def __init__(self, me: NodeId, router: Router, rng: Random) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, rng: Random) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._ids = PacketIds(me, PacketLabel.RECEIPTS, rng.getrandbits(PACKET_NONCE_BITS))
         self._sent: OrderedDict[PacketId, _Delivery] = OrderedDict()
         """The delivery that each recent packet confirms."""

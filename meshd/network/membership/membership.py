@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.core import (
     Effect,
@@ -127,10 +128,12 @@ class Membership:
     A live suspect refutes the suspicion by republishing its presence, which starts a new epoch.
     """
 
-    def __init__(self, me: NodeId, router: Router, switch: SkySwitch | None = None) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, cluster: Cluster, switch: SkySwitch | None = None
+    ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._switch = switch
         self._epochs: dict[NodeId, Instant] = {}
         self._suspicions = Suspicions()
@@ -596,7 +599,7 @@ class Membership:
         antenna has only one witness at a time, which is believed unless this node is itself alone.
         """
         router = self._router
-        if self._links and router.cluster.geometry.is_ground(router.cluster.directory.site(node)):
+        if self._links and self._cluster.geometry.is_ground(self._cluster.directory.site(node)):
             return False
         return router.gossip_route(node, now) is not None
 

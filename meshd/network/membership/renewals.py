@@ -95,10 +95,16 @@ class CertificateRenewals:
 
     def __init__(self, context: NodeContext, trust: Trust) -> None:
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._trust = trust
         self._courier = Courier(
-            me, PacketLabel.CERTIFICATE_RENEWALS, RENEWAL_PORT, protocols.RENEWAL, router
+            me,
+            PacketLabel.CERTIFICATE_RENEWALS,
+            RENEWAL_PORT,
+            protocols.RENEWAL,
+            router,
+            context.cluster,
         )
         self.held: dict[NodeId, HeldRenewal] = {}
         self.retries: RetryQueue[NodeId, RenewalMessage] = context.retry_queues.new(
@@ -178,7 +184,7 @@ class CertificateRenewals:
             return [Note(error.code, {"message": error.message})]
         certificate = decode_certificate(sealed)
         node = certificate.node
-        name = self._router.cluster.directory.name_of(node)
+        name = self._cluster.directory.name_of(node)
         if name == node and node in self.held:
             name = self.held[node].row.name
         held = HeldRenewal(RenewalRow(sealed, name), certificate)
@@ -219,7 +225,7 @@ class CertificateRenewals:
             self.retries.remove(node)
             held.code = ""
         elif node not in self.retries:  # Its next presence may already show the renewal.
-            self.retries.add(node, now + self._router.cluster.pace.stretch(RETRY_BACKOFF.first_ns))
+            self.retries.add(node, now + self._cluster.pace.stretch(RETRY_BACKOFF.first_ns))
         if held.row.is_delivered == is_delivered:
             return []
         held.row = replace(held.row, is_delivered=is_delivered)
@@ -244,16 +250,13 @@ class CertificateRenewals:
     def _locate(self, certificate: Certificate) -> list[Effect]:
         """Tell a lattice's router the site of a far node, for which the certificate vouches."""
         router = self._router
-        if (
-            router.gossip_hops is None
-            or router.cluster.directory.site(certificate.node) is not None
-        ):
+        if router.gossip_hops is None or self._cluster.directory.site(certificate.node) is not None:
             return []
-        site = router.cluster.geometry.site_of(certificate.site)
+        site = self._cluster.geometry.site_of(certificate.site)
         return [] if site is None else [NodeLocated(certificate.node, site)]
 
     def _expired(self, now: Instant) -> list[NodeId]:
-        steady = self._router.cluster.steady.earliest(now)
+        steady = self._cluster.steady.earliest(now)
         return [node for node, held in self.held.items() if held.certificate.not_after <= steady]
 
     def _forget_expired(self, now: Instant) -> list[Effect]:
@@ -318,7 +321,7 @@ class CertificateRenewals:
         self._barrier = None
         self._trust.use_certificate(sealed)
         effects: list[Effect] = [Note("certificate-renewed", {"node": self._me})]
-        outages = self._router.cluster.outages
+        outages = self._cluster.outages
         if outages.pending(self._me, now):  # Release 0.4.0 checks the schedule's own certificate.
             schedule = replace(outages.schedules[self._me], certificate=sealed)
             effects.append(Publish(schedule, SCHEDULE_TTL_NS))

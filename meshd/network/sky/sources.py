@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
+from meshd.cluster.cluster import Cluster
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
@@ -51,10 +52,12 @@ class SkyDownload:
 class Holders:
     """The reports of other nodes on the manifests that they hold, and the choice among them."""
 
-    def __init__(self, me: NodeId, router: Router, is_neighbour: Callable[[NodeId], bool]) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, cluster: Cluster, is_neighbour: Callable[[NodeId], bool]
+    ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._is_neighbour = is_neighbour
         self._rates = RouteRates(me, router)
         self.reports: dict[NodeId, SkyHoldings] = {}

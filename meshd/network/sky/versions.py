@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     BlobDamaged,
     BlobFailed,
@@ -85,18 +86,19 @@ class SkyVersions:
         self,
         me: NodeId,
         router: Router,
+        cluster: Cluster,
         trust: Trust,
         blobs: Blobs,
         is_neighbour: Callable[[NodeId], bool],
     ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._trust = trust
         self._blobs = blobs
         self._pins = blobs.pins
         self._is_neighbour = is_neighbour
-        self._holders = Holders(me, router, is_neighbour)
+        self._holders = Holders(me, router, cluster, is_neighbour)
         self._newest: dict[NodeId, AcceptedManifest] = {}
         self._adopted: dict[NodeId, AcceptedManifest] = {}
         self._refused: dict[NodeId, int] = {}

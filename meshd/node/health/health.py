@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     ClockMeasured,
     Effect,
@@ -106,6 +107,7 @@ class Health(DeadlineReporter):
     def __init__(
         self,
         router: Router,
+        cluster: Cluster,
         trust: Trust,
         gossip: Gossip,
         pins: PinSet,
@@ -113,15 +115,15 @@ class Health(DeadlineReporter):
         store_bytes: int,
         residents: ResidentMember,
     ) -> None:
-        self._me = router.cluster.directory.me
-        self._cluster = router.cluster
+        self._me = cluster.directory.me
+        self._cluster = cluster
         self._trust = trust
         self._pins = pins
         self._member = member
         self._residents = residents
         self._store_bytes = store_bytes
-        self._own = OwnProblems(router.cluster.steady)
-        self._others = Dossiers(self._me, router.cluster.steady, trust, self._listed_name)
+        self._own = OwnProblems(cluster.steady)
+        self._others = Dossiers(self._me, cluster.steady, trust, self._listed_name)
         self._reporter = Reporter(self._me, router, gossip)
         self._links: set[NodeId] = set()
         self._room_problems: list[tuple[str, str]] = []

@@ -271,7 +271,7 @@ def _check_network(context: RequestContext, spec: JobSpec, beacons: dict[NodeId,
 def network_refusal(context: RequestContext, node: NodeId, spec: JobSpec) -> str:
     """Say why a node refuses a job's explicit `--network host`, or return ""."""
     wanted = features_of(spec) & {HOST_NETWORK}
-    if unsupported(wanted, advertised_by(context.node.router, node)):
+    if unsupported(wanted, advertised_by(context.node.cluster, node)):
         return "refuses --network host under --sandbox strict; start it with --sandbox basic"
     return ""
 
@@ -310,18 +310,20 @@ def _allowed_nodes(
     """Return the working nodes on which a stage of a job is allowed, or raise "no-candidates"."""
     copies = rule_of(spec.verify).copies
     nodes = list(beacons)
-    router = context.node.router
-    refused = PlacementConstraints(router).permanent_reasons(spec, nodes, work)
+    cluster = context.node.cluster
+    refused = PlacementConstraints(cluster).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
     closed = (
-        n for n in refused if router.cluster.directory.is_too_old(n) or refuses_our_work(router, n)
+        n
+        for n in refused
+        if context.node.cluster.directory.is_too_old(n) or refuses_our_work(cluster, n)
     )
     needs_change = not context.node.roll_calls and any(beacons[node].slots for node in closed)
     is_short = len(able_nodes) < copies
     if len(refused) == len(nodes) or (is_short and (features_of(spec) or needs_change)):
         unable = [node for node in nodes if node not in able_nodes]
         if work.image:  # The platform of a node that runs images says most.
-            unable.sort(key=lambda n: not image_platforms_in(advertised_by(router, n)))
+            unable.sort(key=lambda n: not image_platforms_in(advertised_by(cluster, n)))
         some = _example_refusal(context, spec, unable, refused)
         message = (
             f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
@@ -338,9 +340,8 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
 
     A node that is drained, out of contact or short of power counts, since the job can wait for it.
     """
-    router = context.node.router
-    members = router.cluster.directory.members
-    refusal = PlacementConstraints(router).permanent_check(spec, work)
+    members = context.node.cluster.directory.members
+    refusal = PlacementConstraints(context.node.cluster).permanent_check(spec, work)
     copies = rule_of(spec.verify).copies
     able = 0
     reasons = []
@@ -448,22 +449,23 @@ def _guardian_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
 
     A node can be one of a job's guardians only if it understands every key that the job uses.
     """
-    router = context.node.router
+    cluster = context.node.cluster
     features = guardian_features(spec)
     if not features:
         return []
     able = sum(
-        not missing_features(router, node, features) for node in router.cluster.directory.members
+        not missing_features(context.node.cluster, node, features)
+        for node in cluster.directory.members
     )
-    wanted = min(spec.guardians or 3, len(router.cluster.directory.members))
+    wanted = min(spec.guardians or 3, len(cluster.directory.members))
     if able >= wanted:
         return []
     keys = ", ".join(repr(name.removeprefix("job.")) for name in sorted(features))
-    known = len(router.cluster.directory.members)
+    known = len(cluster.directory.members)
     return [
         f"only {able} of the {known} nodes run a release that supports {keys}: the "
         f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others "
-        f"({outdated_names(context, spec, router.cluster.directory.members)})"
+        f"({outdated_names(context, spec, cluster.directory.members)})"
     ]
 
 

@@ -71,11 +71,12 @@ def as_written(context: RequestContext, spec: JobSpec) -> JobSpec:
 
 def check_own_nodes(context: RequestContext, nodes: Iterable[NodeId], advice: str) -> None:
     """Raise "no-candidates", with `advice`, if a node is known to belong to another operator."""
-    router = context.node.router
-    if not router.cluster.directory.is_shared:
+    if not context.node.cluster.directory.is_shared:
         return
-    own = operator_of(router, context.me)
-    if foreign := {node for node in nodes if operator_of(router, node) not in (own, None)}:
+    own = operator_of(context.node.cluster, context.me)
+    if foreign := {
+        node for node in nodes if operator_of(context.node.cluster, node) not in (own, None)
+    }:
         names = some_names(sorted(map(context.names.name_of, foreign)))
         raise MeshError("no-candidates", f"another operator owns {names}; {advice}")
 

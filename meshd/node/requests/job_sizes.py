@@ -130,14 +130,13 @@ def estimate_warnings(spec: JobSpec) -> list[str]:
 
 def outdated_names(context: RequestContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
     """Return some names of those of `nodes` whose release is known to be too old for a job."""
-    router = context.node.router
-    directory = router.cluster.directory
+    directory = context.node.cluster.directory
     features = guardian_features(spec)
     outdated = (
         node
         for node in nodes
         if node in directory.members
-        and (directory.is_too_old(node) or missing_features(router, node, features))
+        and (directory.is_too_old(node) or missing_features(context.node.cluster, node, features))
     )
     return some_names(sorted(map(context.names.name_of, outdated)), _NAMES_LISTED)
 
@@ -160,14 +159,15 @@ def _possible_nodes(
     beacons: Mapping[NodeId, Beacon],
 ) -> list[NodeSize]:
     """Return the working nodes that meet all constraints of a stage except those on size."""
-    router = context.node.router
-    refusal = PlacementConstraints(router).permanent_check(spec, replace(work, limits=Limits()))
+    refusal = PlacementConstraints(context.node.cluster).permanent_check(
+        spec, replace(work, limits=Limits())
+    )
     return [
         NodeSize(
             context.names.name_of(node),
             beacon.slots,
-            memory_in(advertised_by(router, node)),
-            router.cluster.directory.knows(node),
+            memory_in(advertised_by(context.node.cluster, node)),
+            context.node.cluster.directory.knows(node),
         )
         for node, beacon in beacons.items()
         if offers_kind(beacon, work.kind) and not refusal(node)

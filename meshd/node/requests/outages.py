@@ -80,14 +80,15 @@ def _revise(
 ) -> Procedure[OutagesRevised]:
     """Publish a node's new schedule, or return it unsigned if an operator is to sign it."""
     router = context.node.router
+    cluster = context.node.cluster
     now = context.clock.now()
     name = context.names.name_of(node)
-    if node not in router.cluster.directory.members:
+    if node not in cluster.directory.members:
         raise NotFound("unknown-node", f"{name} is not a known member; meshd nodes lists them")
-    schedule = router.cluster.outages.revised(router.cluster.directory.members[node], wanted, now)
+    schedule = cluster.outages.revised(cluster.directory.members[node], wanted, now)
     _check_signer(context, NodeId(operator or context.me), schedule)
     _check_reach(context, node, now)
-    if sorted(wanted) == router.cluster.outages.pending(node, now):
+    if sorted(wanted) == cluster.outages.pending(node, now):
         return OutagesRevised(node, concerned, is_changed=False)
     warnings: tuple[str, ...] = ()
     if node != context.me and not router.is_reachable(node, now, PROMPT):
@@ -96,7 +97,7 @@ def _revise(
         return OutagesRevised(node, concerned, unsigned=schedule, warnings=warnings)
     context.facts.check_store()
     yield Publish(schedule, SCHEDULE_TTL_NS)
-    if router.cluster.outages.schedules.get(node) != schedule:
+    if cluster.outages.schedules.get(node) != schedule:
         message = f"this node ignores the outages of {name}, since it knows those of"
         raise MeshError("bad-outage", f"{message} {SCHEDULES_MAX:,} nodes already; cancel some")
     return OutagesRevised(node, concerned, warnings=warnings)

@@ -200,7 +200,7 @@ def _may_be_guarded(context: RequestContext, name: str) -> bool:
 def local_status(context: RequestContext, service: Service) -> ServiceStatus:
     """Return the status of a service that this node manages without guardians."""
     node = context.node
-    return status_of(service, node.router, node.services.passes, context.clock.now())
+    return status_of(service, node.cluster, node.services.passes, context.clock.now())
 
 
 def _runs_here(context: RequestContext, name: str) -> bool:
@@ -258,7 +258,9 @@ def _await_guardians(
             f"{definition.name} has not found its {definition.guardians} guardians yet; until it "
             f"has, it {waits}is lost with this node"
         )
-    warnings += quorum_warnings(context.node.router, group, context.clock.now())
+    warnings += quorum_warnings(
+        context.node.router, context.node.cluster, group, context.clock.now()
+    )
     search = ServiceSearch(context, group.id)
     yield from search.survey()
     own = context.node.service_calls.server.status(group, context.clock.now())

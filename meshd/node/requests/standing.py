@@ -161,14 +161,17 @@ def _check_replacement(context: RequestContext, request: StartStanding) -> tuple
 
 def _check_releases(context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSpec) -> None:
     """Raise "no-candidates" if a node is unknown or too old, or could not run the program."""
-    router = context.node.router
     for node in nodes:
-        why = image_refusal(spec.image, advertised_by(router, node)) if spec.image else ""
-        if router.cluster.directory.is_too_old(node):
+        why = (
+            image_refusal(spec.image, advertised_by(context.node.cluster, node))
+            if spec.image
+            else ""
+        )
+        if context.node.cluster.directory.is_too_old(node):
             why = f"it {RUNS_TOO_OLD_RELEASE}; upgrade it, or leave it out"
-        elif not router.cluster.directory.knows(node):
+        elif not context.node.cluster.directory.knows(node):
             why = "its presence is not known here"
-        elif lacking := missing_features(router, node, features_of(spec)):
+        elif lacking := missing_features(context.node.cluster, node, features_of(spec)):
             why = f"it lacks {', '.join(sorted(lacking))}"
         if why:
             message = f"{context.names.name_of(node)} cannot run this standing job: {why}"

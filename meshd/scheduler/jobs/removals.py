@@ -108,6 +108,7 @@ class JobRemovals:
         recovery: RecoveryState,
     ) -> None:
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._coordinator = coordinator
         self._replicator = replicator
@@ -116,7 +117,9 @@ class JobRemovals:
         self._recovery = recovery
         self.log = RemovalLog()
         self.outputs: RemovableOutputs | None = None
-        self._courier = Courier(me, PacketLabel.JOB_REMOVALS, JOB_PORT, JOB, router)
+        self._courier = Courier(
+            me, PacketLabel.JOB_REMOVALS, JOB_PORT, JOB, router, context.cluster
+        )
         self._pending: dict[NodeId, dict[Removable, Instant]] = {}
         """The steady time of each removal that a node has yet to acknowledge, oldest first."""
         self.retries: RetryQueue[NodeId, JobMessage] = context.retry_queues.new(
@@ -148,7 +151,7 @@ class JobRemovals:
         """Return whether the announcement of a result is a straggler of a removed job."""
         if not self.was_removed(job, home):
             return False
-        return self._router.cluster.steady.read(now) < self._recent[job].at + LATE_NS
+        return self._cluster.steady.read(now) < self._recent[job].at + LATE_NS
 
     def _answer_guardian(
         self, source: NodeId, message: RaftMessage, now: Instant
@@ -315,7 +318,7 @@ class JobRemovals:
         """
         effects: list[Effect] = []
         for node in self.retries.due(now):
-            since = self._router.cluster.steady.read(now) - REMOVAL_NS
+            since = self._cluster.steady.read(now) - REMOVAL_NS
             effects += self._end(
                 node, [job for job, at in self._pending[node].items() if at < since]
             )
@@ -380,7 +383,7 @@ class JobRemovals:
 
     def _tell(self, node: NodeId, job: Removable, now: Instant) -> list[Effect]:
         pending = self._pending.setdefault(node, {})
-        pending[job] = steady = self._router.cluster.steady.read(now)
+        pending[job] = steady = self._cluster.steady.read(now)
         given_up = self._end(node, list(islice(pending, max(0, len(pending) - REMOVALS_MAX))))
         if len(pending) <= REMOVED_AT_ONCE_MAX:  # The rest follows an acknowledgement.
             self.retries.add(node, now)
@@ -442,9 +445,7 @@ class JobRemovals:
     def _remember(
         self, attempt: JobId, home: NodeId | None, deadline: Instant | None, now: Instant
     ) -> None:
-        self._recent[attempt] = RemovedAttempt(
-            home, deadline, self._router.cluster.steady.read(now)
-        )
+        self._recent[attempt] = RemovedAttempt(home, deadline, self._cluster.steady.read(now))
         if len(self._recent) > RECENT_MAX:
             self._recent.popitem(last=False)
 

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect, ReadTails, RunsWanted, TailsRead
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
@@ -45,17 +45,17 @@ class RunQueries:
 
     def __init__(
         self,
-        router: Router,
+        cluster: Cluster,
         coordinator: JobCoordinator,
         runner: ShardRunner,
         host: ChildHost | None,
     ) -> None:
-        self._me = router.cluster.directory.me
-        self._cluster = router.cluster
+        self._me = cluster.directory.me
+        self._cluster = cluster
         self._coordinator = coordinator
         self._runner = runner
         self._host = host
-        self._messenger = JobMessenger(self._me, PacketLabel.RUN_QUERIES, router.cluster.pace)
+        self._messenger = JobMessenger(self._me, PacketLabel.RUN_QUERIES, cluster.pace)
         self._queries: dict[RunsWanted, _Query] = {}
 
     def answer_to(self, wanted: RunsWanted) -> tuple[Instant, RunsReport] | None:

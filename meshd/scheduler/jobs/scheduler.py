@@ -213,13 +213,14 @@ class Scheduler:
         placement: UserFunction | None = None,
     ) -> None:
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._receipts = receipts
         self._trust = trust
         self.ownership = Ownership(me, trust)
         self.recovery = recovery
-        self._health = context.local_health
-        self.loads = LoadTable(me, router, policy.kinds)
+        self._health = context.cluster.local_health
+        self.loads = LoadTable(me, router, context.cluster, policy.kinds)
         self.gaps = self.loads.gaps
         self.holds = context.holds
         self.damage = Damage(me, blobs.repairs)
@@ -239,10 +240,12 @@ class Scheduler:
         )
         self.runner = self._new_runner(context, policy)
         self._add_records(context, blobs, retention)
-        self.stealing = WorkStealing(me, self.loads, self.runner, context.pace, context.outages)
+        self.stealing = WorkStealing(
+            me, self.loads, self.runner, context.cluster.pace, context.cluster.outages
+        )
         self._add_host(zones)
-        self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, context.pace)
-        self.run_queries = RunQueries(router, self.coordinator, self.runner, self.host)
+        self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, context.cluster.pace)
+        self.run_queries = RunQueries(context.cluster, self.coordinator, self.runner, self.host)
         self._handlers = self._message_handlers()
         self._ahead_ns = 0
         """The offset of the steady clock at which the deadlines in memory were computed."""
@@ -260,7 +263,7 @@ class Scheduler:
         self.retention = ResultRetention(
             retention,
             self.sink,
-            context.steady,
+            context.cluster.steady,
             context.pins.sizes,
             self.archive.on_results_expired,
         )
@@ -287,7 +290,7 @@ class Scheduler:
                 self.coordinator,
                 self.sink,
                 self.runner.child_refusal,
-                self._router.cluster.pace,
+                self._cluster.pace,
             )
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready
 
@@ -296,7 +299,7 @@ class Scheduler:
             context,
             policy=policy,
             trust=self._trust,
-            supply=supply_of(policy.craft, policy.slots, context.me, context.router),
+            supply=supply_of(policy.craft, policy.slots, context.me, context.cluster),
             receipts=self._receipts,
             gaps=self.gaps,
             forecast_end=self.loads.forecast_end,
@@ -402,8 +405,8 @@ class Scheduler:
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event, and return the effects that the driver must carry out, in order."""
-        if self._router.cluster.steady.ahead_ns != self._ahead_ns:
-            self._on_clock_jump(self._router.cluster.steady.ahead_ns - self._ahead_ns)
+        if self._cluster.steady.ahead_ns != self._ahead_ns:
+            self._on_clock_jump(self._cluster.steady.ahead_ns - self._ahead_ns)
         self._makers = {}
         if self.retention.has_limits:
             self.retention.before_event(now)
@@ -586,7 +589,7 @@ class Scheduler:
             return self.coordinator.cancel(job, now, by)
         self.replicator.idle.rouse(job, now)
         request = CancelRequest(job, replica.raft.hard_state.ends_at, user)
-        nodes = (node for node in replica.raft.others if self._router.cluster.directory.knows(node))
+        nodes = (node for node in replica.raft.others if self._cluster.directory.knows(node))
         return [self._messenger.send(node, request, now) for node in nodes]
 
     def _on_cancel_request(
@@ -679,7 +682,7 @@ class Scheduler:
 
     def _learn(self, event: StatementAccepted | RosterLoaded, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        clocks = self._router.cluster.clocks
+        clocks = self._cluster.clocks
         match event:
             case RosterLoaded(roster=roster):
                 self.loads.load_roster(roster)
@@ -754,12 +757,10 @@ class Scheduler:
 
     def _in_local_time(self, source: NodeId, message: JobMessage, now: Instant) -> JobMessage:
         """Translate the instant that a message names, if any, from its sender's clock."""
-        clocks = self._router.cluster.clocks
+        clocks = self._cluster.clocks
         match message:
             case Offer() if source != self._me:
-                ends_at = self._router.cluster.steady.surely_at(
-                    clocks.local_time(source, message.ends_at)
-                )
+                ends_at = self._cluster.steady.surely_at(clocks.local_time(source, message.ends_at))
                 if ends_at < now - WRONG_DATE_NS:
                     ends_at = now + WRONG_DATE_NS
                 return message if ends_at == message.ends_at else replace(message, ends_at=ends_at)

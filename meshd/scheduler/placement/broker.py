@@ -220,7 +220,7 @@ class ResourceBroker:
             )
         day_ns = V4_WORK_S_MAX * SECOND
         is_short = max(probe.work_ns, probe.hold_ns) <= day_ns
-        if is_short or self.transfer_costs.router.cluster.directory.knows(node):
+        if is_short or self.transfer_costs.cluster.directory.knows(node):
             return probe
         return msgspec.structs.replace(
             probe, work_ns=min(probe.work_ns, day_ns), hold_ns=min(probe.hold_ns, day_ns)
@@ -231,9 +231,8 @@ class ResourceBroker:
         limits = request.work.limits
         if not _is_wide(limits):
             return table
-        router = self.transfer_costs.router
         at_once = [
-            shards_at_once(limits, slots, memory_of(router, node))
+            shards_at_once(limits, slots, memory_of(self.transfer_costs.cluster, node))
             for node, slots in zip(table.nodes, table.slots.tolist(), strict=True)
         ]
         work_ns = self.expect(request.work, request.heaviest)

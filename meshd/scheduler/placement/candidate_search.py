@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple, TypeAlias
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.routing.route_cache import NOWHERE, Delays
@@ -71,12 +72,13 @@ class CandidateSearch:
     def __init__(
         self,
         router: Router,
+        cluster: Cluster,
         reputation: Reputation,
         assess: Callable[[NodeId, SchedulerDelays, Instant], Candidate | str],
         holds_until: Callable[[Candidate | str, Instant], Instant],
     ) -> None:
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._reputation = reputation
         self._assess_anew = assess
         self._holds_until = holds_until

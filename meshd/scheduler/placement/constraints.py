@@ -13,11 +13,11 @@ from functools import cache, lru_cache, partial
 from itertools import islice
 from typing import TypeAlias
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.outages import FOREVER
 from meshd.orbits.geometry import is_sunlit
 from meshd.orbits.sky.regions import SUNLIT, find_region
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
 from meshd.scheduler.placement.request import PlacementRequest
@@ -71,9 +71,8 @@ class PlacementConstraints:
     known beyond the end of the contact plan, so that part of a run is assumed to satisfy them.
     """
 
-    def __init__(self, router: Router) -> None:
-        self._router = router
-        self._cluster = router.cluster
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
 
     def eligible_groups(
         self, request: PlacementRequest, candidates: list[Candidate], now: Instant
@@ -168,8 +167,8 @@ class PlacementConstraints:
     def group_of(self, spec: PlacementSpec, node: NodeId) -> object:
         """Return the node's orbital plane or operator for `spread`, or the node if it has none."""
         if spec.spread == "operators":
-            return operator_of(self._router, node) or node
-        return plane_of(self._router, node)
+            return operator_of(self._cluster, node) or node
+        return plane_of(self._cluster, node)
 
     # --- checks ---------------------------------------------------------------------------------
 
@@ -195,7 +194,7 @@ class PlacementConstraints:
         if job.environments:
             yield self._platform(tuple(job.environments))
         if image := work.image:
-            yield lambda node, start, end: image_refusal(image, advertised_by(self._router, node))
+            yield lambda node, start, end: image_refusal(image, advertised_by(self._cluster, node))
         if spec.nodes:
             named = frozenset(spec.nodes)
             yield lambda node, start, end: "" if node in named else "it is not in placement.nodes"
@@ -220,7 +219,7 @@ class PlacementConstraints:
 
     def _slots(self, limits: Limits, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a node has as many slots as a shard has cores."""
-        slots = slots_of(self._router, node)
+        slots = slots_of(self._cluster, node)
         if slots is None or slots >= limits.slots:
             return ""
         has = "1 slot" if slots == 1 else f"{slots} slots"
@@ -234,7 +233,7 @@ class PlacementConstraints:
         A node of unknown size passes. So does one without a configured size, unless `fits` says
         that other nodes are large enough, because `memory_mb` was once only a limit.
         """
-        memory = memory_in(advertised_by(self._router, node))
+        memory = memory_in(advertised_by(self._cluster, node))
         if not 0 < memory.size_mb < limits.reservation_mb or not (memory.is_configured or fits()):
             return ""
         needs = f"a shard needs {limits.reservation_mb:,} MB (limits.memory_mb)"
@@ -270,7 +269,7 @@ class PlacementConstraints:
 
     def _features(self, wanted: frozenset[str]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            missing = ", ".join(sorted(missing_features(self._router, node, wanted)))
+            missing = ", ".join(sorted(missing_features(self._cluster, node, wanted)))
             if missing == HOST_NETWORK:
                 return "it has --sandbox strict, so it gives no program its network"
             return f"its release of meshd lacks {missing}" if missing else ""
@@ -281,12 +280,12 @@ class PlacementConstraints:
         wanted = frozenset([ACCELERATOR + name])
         reason = f"it has no accelerator {name!r}"
         return lambda node, start, end: (
-            reason if missing_features(self._router, node, wanted) else ""
+            reason if missing_features(self._cluster, node, wanted) else ""
         )
 
     def _python(self, version: str) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            features = advertised_by(self._router, node)
+            features = advertised_by(self._cluster, node)
             if PYTHON + version in features:
                 return ""
             offered = ", ".join(pythons_in(features)) or "none"
@@ -296,7 +295,7 @@ class PlacementConstraints:
 
     def _platform(self, platforms: tuple[str, ...]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            own = platform_in(advertised_by(self._router, node))
+            own = platform_in(advertised_by(self._cluster, node))
             is_served = best_platform(platforms, own) is not None
             return "" if is_served else f"the job has no wheels for its platform {own!r}"
 
@@ -314,7 +313,7 @@ class PlacementConstraints:
 
     def _operator(self, wanted: str) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
-            operator = operator_of(self._router, node)
+            operator = operator_of(self._cluster, node)
             if operator is None:
                 return "it has no operator certificate"
             return "" if operator == wanted else f"its operator is {operator}"
@@ -324,7 +323,7 @@ class PlacementConstraints:
     def _welcome(self, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a node accepts the work of this node's operator."""
         reason = "it would need --accept-jobs yes to take the work of another operator"
-        return reason if refuses_our_work(self._router, node) else ""
+        return reason if refuses_our_work(self._cluster, node) else ""
 
     def _inside(
         self, region: RegionSpec, now: Instant, node: NodeId, start: Instant, end: Instant
@@ -360,21 +359,21 @@ def regions_of(placement: PlacementSpec) -> list[RegionSpec]:
     return [*regions, find_region(SUNLIT)] if placement.sunlit else regions
 
 
-def advertised_by(router: Router, node: NodeId) -> tuple[str, ...]:
+def advertised_by(cluster: Cluster, node: NodeId) -> tuple[str, ...]:
     """Return the features that a node advertises, which are none if it is unknown."""
-    member = router.cluster.directory.members.get(node)
+    member = cluster.directory.members.get(node)
     return member.presence.features if member else ()
 
 
-def slots_of(router: Router, node: NodeId) -> int | None:
+def slots_of(cluster: Cluster, node: NodeId) -> int | None:
     """Return the number of slots that a node advertises, or None if it is unknown."""
-    member = router.cluster.directory.members.get(node)
+    member = cluster.directory.members.get(node)
     return member.presence.idle.slots if member and member.presence.idle else None
 
 
-def memory_of(router: Router, node: NodeId) -> int:
+def memory_of(cluster: Cluster, node: NodeId) -> int:
     """Return the memory that a node advertises, in mebibytes, or 0 if it is unknown."""
-    return memory_in(advertised_by(router, node)).size_mb
+    return memory_in(advertised_by(cluster, node)).size_mb
 
 
 def image_refusal(image: Image, features: Sequence[str]) -> str:
@@ -386,33 +385,31 @@ def image_refusal(image: Image, features: Sequence[str]) -> str:
     return "it runs no container images; `meshd doctor` on that node says why"
 
 
-def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
+def missing_features(cluster: Cluster, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
     """Return the features in `wanted` that the node does not advertise (all, if it is unknown)."""
-    member = router.cluster.directory.members.get(node) if wanted else None
+    member = cluster.directory.members.get(node) if wanted else None
     return unsupported(wanted, member.presence.features) if member else wanted
 
 
-def operator_of(router: Router, node: NodeId) -> NodeId | None:
+def operator_of(cluster: Cluster, node: NodeId) -> NodeId | None:
     """Return the operator named in the node's certificate, or None without a readable one.
 
     The signature is not checked here. A mesh with trusted operators has already verified it.
     """
-    member = router.cluster.directory.members.get(node)
+    member = cluster.directory.members.get(node)
     certificate = member.presence.certificate if member else None
     return None if certificate is None else _operator_in(certificate)
 
 
-def refuses_our_work(router: Router, node: NodeId) -> bool:
+def refuses_our_work(cluster: Cluster, node: NodeId) -> bool:
     """Return whether a node accepts only its own operator's work, and this node has another."""
-    is_choosy = router.cluster.directory.is_shared and OWN_WORK in advertised_by(router, node)
-    return is_choosy and operator_of(router, node) != operator_of(
-        router, router.cluster.directory.me
-    )
+    is_choosy = cluster.directory.is_shared and OWN_WORK in advertised_by(cluster, node)
+    return is_choosy and operator_of(cluster, node) != operator_of(cluster, cluster.directory.me)
 
 
-def plane_of(router: Router, node: NodeId) -> NodeId | int:
+def plane_of(cluster: Cluster, node: NodeId) -> NodeId | int:
     """Return the node's orbital plane, or its id if it is on the ground or has no known plane."""
-    plane = router.cluster.geometry.plane_of(router.cluster.directory.site(node))
+    plane = cluster.geometry.plane_of(cluster.directory.site(node))
     return node if plane is None else plane
 
 

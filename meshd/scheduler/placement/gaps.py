@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS, PLACEMENT, PROMPT
 from meshd.core import PayloadOffered
 from meshd.network.blobs.disk_effects import BLOB_PORT
@@ -30,10 +31,10 @@ class Gaps:
     therefore bounds all messages until then, which keeps the cost low in a connected mesh.
     """
 
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._rates = RouteRates(me, router)
         self._since: Instant = 0
         self._bounds: dict[NodeId, Instant | None] = {}
@@ -83,9 +84,9 @@ class Gaps:
     def presence_if_in_contact(self, node: NodeId, now: Instant) -> Instant | None:
         """Return `Directory.presence_at`, or None if a node is suspected or has no prompt route."""
         router = self._router
-        if node in router.cluster.directory.verdicts or not router.is_reachable(node, now, PROMPT):
+        if node in self._cluster.directory.verdicts or not router.is_reachable(node, now, PROMPT):
             return None
-        return router.cluster.directory.presence_at(node)
+        return self._cluster.directory.presence_at(node)
 
     def is_watched(self, node: NodeId, now: Instant) -> bool:
         """Return whether the failure detector would report the loss of a node within seconds.

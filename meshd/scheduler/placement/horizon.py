@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
+from meshd.cluster.cluster import Cluster
 from meshd.network.gossip.beacon_reach import ROUTINE_HOPS, has_horizon
 from meshd.routing.router import Router
 from meshd.scheduler.placement.candidates import Candidate
@@ -27,8 +28,9 @@ class LoadHorizon:
     are known to be idle.
     """
 
-    def __init__(self, me: NodeId, router: Router, reports: LoadReports) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, reports: LoadReports) -> None:
         self._me = me
+        self._cluster = cluster
         self._router = router
         self._reports = reports
         self._near: set[NodeId] | None = None
@@ -67,7 +69,7 @@ class LoadHorizon:
         """Return the nodes within `ROUTINE_HOPS`, or None if beacons do not stop there."""
         if self._listed_at is None or not 0 <= now - self._listed_at < HORIZON_AGE_NS:
             self._listed_at = now
-            self._near = self._search(now) if has_horizon(self._router) else None
+            self._near = self._search(now) if has_horizon(self._router, self._cluster) else None
         return self._near
 
     def _search(self, now: Instant) -> set[NodeId]:

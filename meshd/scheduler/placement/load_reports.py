@@ -6,9 +6,9 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core.roster import EMPTY_ROSTER, Roster
 from meshd.orbits.sunlight import LAST
-from meshd.routing.router import Router
 from meshd.scheduler.placement.load_beacon import LASTING_HOLD_MAX_NS, predicted, without_condition
 from meshd.scheduler.placement.reported_load import NodeLoad, with_bid
 from protocols.job import Bid
@@ -42,8 +42,8 @@ class LoadReports:
     or the roster applies, with the power that the node has forecast for now.
     """
 
-    def __init__(self, router: Router) -> None:
-        self._cluster = router.cluster
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._roster = EMPTY_ROSTER
         self._idle_changes: dict[NodeId, IdleLoad | None] = {}
         """The idle loads that override the shared roster's. None means that a node has none."""

@@ -14,6 +14,7 @@ from itertools import islice, takewhile
 import numpy as np
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.core.roster import Roster
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, LAST
@@ -61,21 +62,23 @@ class LoadTable:
     last said, plus the shards that are booked on it.
     """
 
-    def __init__(self, me: NodeId, router: Router, own_kinds: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, cluster: Cluster, own_kinds: tuple[str, ...] = ()
+    ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._own_kinds = own_kinds
         """The kinds of work that this node runs for its own jobs, even if it accepts no others."""
-        self._reports = LoadReports(router)
-        self._horizon = LoadHorizon(me, router, self._reports)
+        self._reports = LoadReports(cluster)
+        self._horizon = LoadHorizon(me, router, cluster, self._reports)
         self._wide_asks: dict[NodeId, int] = {}
         """The id of the latest probe for wide shards that was sent to each node."""
         self._suspended: dict[NodeId, Instant] = {}
         self.reputation = Reputation()
         self.speeds = NodeSpeeds()
-        self.local_health = router.cluster.local_health
-        self.gaps = Gaps(me, router)
+        self.local_health = cluster.local_health
+        self.gaps = Gaps(me, router, cluster)
         self._bookings: dict[NodeId, dict[Hashable, Booking]] = {}
         """The predicted times of the unfinished shards that this node has leased to each node."""
         self.shared = SharedBookings(me)
@@ -86,7 +89,9 @@ class LoadTable:
         self.measure_own: Callable[[Instant], Condition] | None = None
         """Returns this node's own condition, once the part that runs its shards exists."""
 
-        self._search = CandidateSearch(router, self.reputation, self.assess, self._holds_until)
+        self._search = CandidateSearch(
+            router, cluster, self.reputation, self.assess, self._holds_until
+        )
 
     # --- updates --------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, cast
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.routing.router import Router
 from meshd.scheduler.placement.forecast import Booking
@@ -48,13 +49,14 @@ class QueueForecast:
     def __init__(
         self,
         router: Router,
+        cluster: Cluster,
         loads: LoadTable,
         leased: Callable[[RowKey], NodeRun | None],
         own: Callable[[float], list[NodeRun]],
         slots: int,
         now: Instant,
     ) -> None:
-        self._me = router.cluster.directory.me
+        self._me = cluster.directory.me
         self._router = router
         self._loads = loads
         self._leased = leased

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Set
 from typing import NamedTuple
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import STEADY
 from meshd.routing.route_cache import Delays
 from meshd.routing.route_rates import RouteRates
@@ -33,6 +34,7 @@ REPLICA_RATE_MIN_BPS = 32e3
 
 def choose_replicas(
     router: Router,
+    cluster: Cluster,
     loads: LoadTable,
     me: NodeId,
     taken: Collection[NodeId],
@@ -57,17 +59,17 @@ def choose_replicas(
         taken: Nodes that already hold a replica. They and `me` are not returned.
         ends_at: The job's deadline.
     """
-    in_plane = Counter(plane_of(router, node) for node in (me, *taken))
+    in_plane = Counter(plane_of(cluster, node) for node in (me, *taken))
 
     def add_to_plane(option: _Option) -> _Rank:
-        plane = plane_of(router, option.node)
+        plane = plane_of(cluster, option.node)
         ahead = in_plane[plane]
         in_plane[plane] += 1
         return _Rank(option.gap_steps, option.is_ground, ahead, option.delay_ns, option.node)
 
     deferred = []
     inferior = []
-    for option in _options(router, loads, me, taken, ends_at, now):
+    for option in _options(router, cluster, loads, me, taken, ends_at, now):
         if option.gap_steps or option.is_ground:
             inferior.append(option)
         elif (rank := add_to_plane(option)).ahead_in_plane:
@@ -101,6 +103,7 @@ class _Rank(NamedTuple):
 
 def _options(
     router: Router,
+    cluster: Cluster,
     loads: LoadTable,
     me: NodeId,
     taken: Collection[NodeId],
@@ -108,7 +111,7 @@ def _options(
     now: Instant,
 ) -> Iterator[_Option]:
     """Yield the nodes that qualify for `choose_replicas`, by their present delay and then by id."""
-    directory = router.cluster.directory
+    directory = cluster.directory
     reports = loads.view(now)
     rates = RouteRates(me, router)
     later: list[Delays] = []
@@ -125,7 +128,7 @@ def _options(
             later = [router.peek_delays_from(me, at) for at in _sample_times(router, ends_at, now)]
         delays_ns = [delay_ns, *(table.get(node) for table in later)]
         if None not in delays_ns and not STEADY.is_gap(worst_ns := max(delays_ns)):
-            is_ground = router.cluster.geometry.is_ground(directory.site(node))
+            is_ground = cluster.geometry.is_ground(directory.site(node))
             yield _Option(worst_ns // RANK_STEP_NS, is_ground, delay_ns, node)
 
 
@@ -150,31 +153,30 @@ def _sample_times(router: Router, ends_at: Instant, now: Instant) -> list[Instan
 
 
 def stays_in_contact(
-    router: Router, me: NodeId, node: NodeId, ends_at: Instant, now: Instant
+    router: Router, cluster: Cluster, me: NodeId, node: NodeId, ends_at: Instant, now: Instant
 ) -> bool:
     """Return whether the contact plan keeps two nodes connected until `ends_at`, or its own end.
 
     Evenly spaced samples can all fall into passes. This checks the route at the instants that
     matter most: when either node first runs out of contacts. Only a standing link helps it then.
     """
-    gaps = {_first_gap(router, end, ends_at, now) for end in (me, node)}
+    gaps = {_first_gap(router, cluster, end, ends_at, now) for end in (me, node)}
     routes = (router.predict(me, node, at) for at in sorted(at for at in gaps if at is not None))
     return all(route and not STEADY.is_gap(route.arrive - route.at) for route in routes)
 
 
-def _first_gap(router: Router, node: NodeId, ends_at: Instant, now: Instant) -> Instant | None:
+def _first_gap(
+    router: Router, cluster: Cluster, node: NodeId, ends_at: Instant, now: Instant
+) -> Instant | None:
     """Return when a node's first gap before `ends_at` begins, or None if it has none."""
-    site = router.cluster.directory.site(node)
+    site = cluster.directory.site(node)
     last = min(ends_at, router.plan_end or now)
     if site is None or last <= now:
         return None
     covered_until = now
-    for contact in router.cluster.geometry.contacts_of(site, now, last):
+    for contact in cluster.geometry.contacts_of(site, now, last):
         if STEADY.is_gap(contact.begin - covered_until) or covered_until >= last:
             break
-        if (
-            contact.finish > covered_until
-            and router.cluster.directory.node_at(contact.peer) is not None
-        ):
+        if contact.finish > covered_until and cluster.directory.node_at(contact.peer) is not None:
             covered_until = contact.finish
     return covered_until if STEADY.is_gap(last - covered_until) else None

@@ -13,11 +13,11 @@ from typing import TypeAlias
 
 import msgspec
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.directory import LatticeDirectory
 from meshd.orbits.contacts.coverage import Span
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.geometry import Geometry
-from meshd.routing.router import Router
 from protocols.features import DRAINED
 from protocols.jobspec import RegionSpec
 from protocols.types import MINUTE, SECOND, Instant, NodeId
@@ -96,9 +96,9 @@ def longest_stay(stays: Mapping[NodeId, Instant], taken: Container[NodeId] = ())
     return min(free, key=lambda node: (-stays[node], node), default=None)
 
 
-def is_drained(router: Router, node: NodeId | None) -> bool:
+def is_drained(cluster: Cluster, node: NodeId | None) -> bool:
     """Return whether a node has announced that it takes no more work."""
-    member = None if node is None else router.cluster.directory.members.get(node)
+    member = None if node is None else cluster.directory.members.get(node)
     return member is not None and DRAINED in member.presence.features
 
 
@@ -109,10 +109,10 @@ class PassFinder:
         policy: The link policy, which is needed only for a place without a radius.
     """
 
-    def __init__(self, router: Router, policy: LinkPolicy | None = None) -> None:
-        self._cluster = router.cluster
+    def __init__(self, cluster: Cluster, policy: LinkPolicy | None = None) -> None:
+        self._cluster = cluster
         self._policy = policy
-        self._lead_ns = AHEAD_NS + router.cluster.pace.stretch(SEARCH_NS)
+        self._lead_ns = AHEAD_NS + cluster.pace.stretch(SEARCH_NS)
         self._contacts: dict[int, SitePasses] = {}
         """The contacts of each station that has been asked about."""
         self._contacts_of: tuple[Geometry, Span] | None = None

@@ -43,6 +43,7 @@ class TransferCosts:
         router = context.router
         self.context = context
         self.me = context.me
+        self.cluster = context.cluster
         self.router = router
         self._sizes: dict[Cid, int] = {}
         self._age = AgeLimit()
@@ -121,12 +122,13 @@ class TransferCosts:
         Args:
             bookings: The shards that are on their way to each node, which tell when it has a blob.
         """
-        router = self.router
         nodes = table.nodes
-        side_of = cache(partial(is_in_orbit, router.cluster.directory))
+        side_of = cache(partial(is_in_orbit, self.cluster.directory))
         in_orbit = np.array([side_of(node) for node in nodes], np.bool_)
         offered = {blob.platform for lot in lots for blob in lot.blobs if blob.platform}
-        own = [holders.platforms_of(router, offered, node) if offered else () for node in nodes]
+        own = [
+            holders.platforms_of(self.cluster, offered, node) if offered else () for node in nodes
+        ]
 
         @cache
         def needs(platform: str) -> Mask:
@@ -141,7 +143,7 @@ class TransferCosts:
             needs=needs,
             in_orbit=in_orbit,
             asks_peers=np.array(
-                [router.cluster.directory.knows(node) for node in nodes],
+                [self.cluster.directory.knows(node) for node in nodes],
                 np.bool_,
             ),
             holders=self._holders(lots, bookings, now),
@@ -158,7 +160,7 @@ class TransferCosts:
                 for cid in booking.brought if booking.ready_at > now else ():
                     if cid in known:
                         known[cid][node] = booking.ready_at
-        suspects = self.router.cluster.directory.suspects
+        suspects = self.cluster.directory.suspects
         return {
             cid: tuple(holder for holder in times.items() if holder[0] not in suspects)
             for cid, times in known.items()
@@ -195,7 +197,7 @@ class TransferCosts:
         rate_bps = bottleneck_bps(router, route)
         if rate_bps == math.inf:
             return 0.0, WINDOW_FIRST
-        budget = min(map(router.cluster.directory.budget_of, route.path))
+        budget = min(map(self.cluster.directory.budget_of, route.path))
         return 8 * SECOND / rate_bps, initial_window_at(rate_bps, 2 * route.travel_ns, budget)
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:

@@ -89,11 +89,14 @@ class JobRecovery:
 
     def __init__(self, context: NodeContext, scheduler: Scheduler, state: RecoveryState) -> None:
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._scheduler = scheduler
         self._store = scheduler.coordinator.store
         self._stored = context.pins
-        courier = self._courier = Courier(me, PacketLabel.RECOVERY, RECOVERY_PORT, RECOVERY, router)
+        courier = self._courier = Courier(
+            me, PacketLabel.RECOVERY, RECOVERY_PORT, RECOVERY, router, context.cluster
+        )
         self.restored_at: Instant | None = None
         self._state = state
         self._inquiries = state.inquiries
@@ -161,7 +164,7 @@ class JobRecovery:
             case StatementAccepted(author=node, body=Presence()):
                 self._search([node], now)
             case RosterLoaded():
-                self._search(self._router.cluster.directory.members, now)
+                self._search(self._cluster.directory.members, now)
             case JobRetried(job=job) | JobForgotten(job=job):
                 inquiry = self._inquiry_of(job)
                 return self._review(inquiry, now) if inquiry else []
@@ -192,10 +195,10 @@ class JobRecovery:
         self._sought = tuple(sorted(self._inquiries))
         if not self._sought:
             return []
-        self._state.first_answers_at = now + self._router.cluster.pace.stretch(FIRST_ANSWERS_NS)
-        self._started_at = self._router.cluster.steady.read(now)
+        self._state.first_answers_at = now + self._cluster.pace.stretch(FIRST_ANSWERS_NS)
+        self._started_at = self._cluster.steady.read(now)
         named = {node for inquiry in self._inquiries.values() for node in inquiry.sources}
-        self._search({*named, *self._router.cluster.directory.members}, now)
+        self._search({*named, *self._cluster.directory.members}, now)
         effects: list[Effect] = []
         for job in self._sought:
             effects += self._state.add_holders(job, self._inquiries[job].sources)
@@ -236,9 +239,9 @@ class JobRecovery:
 
     def _can_answer(self, node: NodeId) -> bool:
         """Return whether a node may know these messages. In a lattice, few nodes are known."""
-        if node not in self._router.cluster.directory.members:
+        if node not in self._cluster.directory.members:
             return self._scheduler.host is not None
-        return self._router.cluster.directory.knows(node)
+        return self._cluster.directory.knows(node)
 
     # --- which nodes know the jobs --------------------------------------------------------------
 
@@ -254,7 +257,7 @@ class JobRecovery:
 
         The date alone cannot tell, since the node may have been off ever since its restore.
         """
-        steady = self._router.cluster.steady
+        steady = self._cluster.steady
         if steady.read(now) >= self._started_at + SEARCH_NS:
             return True
         is_late = steady.earliest(now) >= (self.restored_at or 0) + SEARCH_NS
@@ -363,9 +366,7 @@ class JobRecovery:
         """Note that a job is led elsewhere, or collect the next page of its ended record."""
         is_next = page.state == "ended" and page.first == inquiry.row_count
         if is_next or page.state == "led":
-            self.polls.add(
-                inquiry.job, now + self._router.cluster.pace.stretch(INQUIRY_BACKOFF.first_ns)
-            )
+            self.polls.add(inquiry.job, now + self._cluster.pace.stretch(INQUIRY_BACKOFF.first_ns))
         if page.state == "led":
             view = self._store.jobs[page.job].view()
             row = replace(view.row, status=JobStatus.RUNNING, code="", ended_at=0)

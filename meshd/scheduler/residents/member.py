@@ -147,7 +147,7 @@ class ResidentMember:
         views = []
         for copy in self.installed():
             row = copy.row
-            own = node_view(self._context.router, self._context.me, self._describe(copy, now), 0)
+            own = node_view(self._context.cluster, self._context.me, self._describe(copy, now), 0)
             spec = row.wanted.spec if row.wanted else None
             views.append(
                 ResidentView(row.name, row.origin, row.ordered, spec, (), not row.is_active, (own,))
@@ -179,7 +179,7 @@ class ResidentMember:
         """Return the code with which this node's present settings forbid a program, or ""."""
         if not self._policy.remote and origin != self._context.me:
             return "remote-not-allowed"
-        features = advertised_by(self._context.router, self._context.me)
+        features = advertised_by(self._context.cluster, self._context.me)
         if unsupported(features_of(spec) & {HOST_NETWORK}, features):
             return "kind-not-allowed"
         lacks_platform = spec.image and not image_for(spec.image, features)
@@ -203,7 +203,7 @@ class ResidentMember:
             is_refused = self._is_leaving or self._settings_refusal(origin, version.spec)
             return not is_refused and not self._context.holds.absent(version.cids)
 
-        supervisor = Supervisor(row, can_run, self._context.pace.stretch(STALL_NS))
+        supervisor = Supervisor(row, can_run, self._context.cluster.pace.stretch(STALL_NS))
         copy = self.copies[row.origin, row.name] = Copy(supervisor)
         return copy
 
@@ -382,7 +382,7 @@ class ResidentMember:
     def _version_in(self, order: ResidentOrder) -> Version | None:
         if order.goal != "run" or order.spec is None:
             return None
-        features = advertised_by(self._context.router, self._context.me)
+        features = advertised_by(self._context.cluster, self._context.me)
         options = options_of(order.spec, order.spec.shards[0], features)
         return Version(order.version, order.spec, options or NO_OPTIONS)
 
@@ -465,7 +465,7 @@ class ResidentMember:
         row = copy.row
         if row.origin == self._context.me and copy.fetch_failures:
             return []  # As the origin, this node repairs the files from the other nodes.
-        wait_ns = self._context.pace.stretch(FETCH_NS)
+        wait_ns = self._context.cluster.pace.stretch(FETCH_NS)
         missing = self._context.holds.absent(row.cids) if row.is_active else []
         return [BlobWanted(cid, row.origin, wait_ns, owner=OwnerKind.RESIDENT) for cid in missing]
 
@@ -523,7 +523,7 @@ class ResidentMember:
             self._reports.remove(copy)
             return []
         departure = self._courier.departure(origin, now)
-        if PROMPT.stretched(self._context.pace).is_gap(departure - now):
+        if PROMPT.stretched(self._context.cluster.pace).is_gap(departure - now):
             self._reports.defer(copy, origin, departure, now)
             return []
         copy.has_new_output = False

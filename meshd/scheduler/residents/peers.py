@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.core.residents import ResidentNodeView
 from meshd.core.trust.trust import Trust
-from meshd.routing.router import Router
 from meshd.scheduler.placement.constraints import advertised_by
 from protocols.features import sandbox_in
 from protocols.resident import ResidentReport, ResidentState
@@ -18,10 +18,10 @@ def operator_refusal(trust: Trust, me: NodeId, node: NodeId) -> str:
 
 
 def node_view(
-    router: Router, node: NodeId, report: ResidentReport | None, age_ns: Duration
+    cluster: Cluster, node: NodeId, report: ResidentReport | None, age_ns: Duration
 ) -> ResidentNodeView:
     """Return what a node's latest report, if there is one, shows to a user."""
-    sandbox = sandbox_in(advertised_by(router, node))
+    sandbox = sandbox_in(advertised_by(cluster, node))
     if report is None:
         return ResidentNodeView(node, ResidentState.ORDERED, 0, 0, "", "", sandbox, None)
     return ResidentNodeView(

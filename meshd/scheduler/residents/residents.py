@@ -35,7 +35,9 @@ class Residents:
         self, context: NodeContext, trust: Trust, policy: WorkPolicy, history: VersionHistory
     ) -> None:
         me = self._me = context.me
-        courier = Courier(me, PacketLabel.RESIDENTS, RESIDENT_PORT, RESIDENT, context.router)
+        courier = Courier(
+            me, PacketLabel.RESIDENTS, RESIDENT_PORT, RESIDENT, context.router, context.cluster
+        )
         self.origin = ResidentOrigin(context, trust, courier, history)
         self.member = ResidentMember(context, trust, policy, courier)
 

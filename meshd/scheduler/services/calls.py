@@ -61,12 +61,15 @@ class ServiceCalls(DeadlineReporter):
         guarded: GuardedServices,
     ) -> None:
         self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._trust = trust
         self._ownership = Ownership(self._me, trust)
         self._services = services
         label = PacketLabel.SERVICE_CALLS
-        courier = Courier(self._me, label, SERVICE_CALL_PORT, SERVICE_CALLS, router)
+        courier = Courier(
+            self._me, label, SERVICE_CALL_PORT, SERVICE_CALLS, router, context.cluster
+        )
         self._ids = courier.ids
         self.removals = ServiceRemovals(context, courier)
         self.caller = CallSender(context, guarded, courier, self._send)
@@ -161,5 +164,5 @@ class ServiceCalls(DeadlineReporter):
         if node == self._me:
             return self._on_message(node, message, now)
         payload = SERVICE_CALLS.encode(message)
-        lifetime_ns = self._router.cluster.pace.stretch(CALL_LIFETIME_NS)
+        lifetime_ns = self._cluster.pace.stretch(CALL_LIFETIME_NS)
         return [PayloadOffered(self._ids.next(now), node, SERVICE_CALL_PORT, payload, lifetime_ns)]

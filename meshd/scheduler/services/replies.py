@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from meshd.routing.router import Router
+from meshd.cluster.cluster import Cluster
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.outcomes import RequestOutcome
 from meshd.scheduler.services.service import LocalOutcome, LoggedTurn
@@ -87,13 +87,13 @@ def describe_end(name: str, reason: str) -> str:
     )
 
 
-def reported_log(log: Sequence[LoggedTurn], router: Router) -> tuple[ReportedTurn, ...]:
+def reported_log(log: Sequence[LoggedTurn], cluster: Cluster) -> tuple[ReportedTurn, ...]:
     """Return as many of the latest entries of a log as fit into a reply."""
     turns = [
         ReportedTurn(
             turn=each.turn,
             at=each.at,
-            host=named(router, each.node) if each.node else None,
+            host=named(cluster, each.node) if each.node else None,
             code=each.code,
             requests=each.requests,
             is_trial=each.kind != "turn",

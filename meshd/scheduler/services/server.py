@@ -80,7 +80,6 @@ class CallServer:
         send: SendMessage,
     ) -> None:
         self._me = context.me
-        self._router = context.router
         self._cluster = context.cluster
         self._trust = trust
         self._send = send
@@ -198,7 +197,6 @@ class CallServer:
 
     def status(self, group: ServiceGroup, now: Instant) -> ServiceStatus:
         """Return what this node knows of a service to be committed."""
-        router = self._router
         definition = group.definition
         committed = group.committed
         status = ServiceStatus(
@@ -213,8 +211,8 @@ class CallServer:
             turn=committed.turn,
             state=committed.state,
             stored_at=committed.at if committed.state else 0,
-            guardians=tuple(named(router, node) for node in group.guardians[:GUARDIANS_MAX]),
-            host=named(router, committed.node) if committed.node else None,
+            guardians=tuple(named(self._cluster, node) for node in group.guardians[:GUARDIANS_MAX]),
+            host=named(self._cluster, committed.node) if committed.node else None,
             code=group.reason,
             version=definition.updates,
         )
@@ -229,7 +227,7 @@ class CallServer:
         is_leading = not (group.is_stopped or group.sleep.is_in_doubt)
         if service is None or not is_leading or not group.has_quorum(now):
             return status
-        turns = status_of(service, router, self._guarded.passes, now)
+        turns = status_of(service, self._cluster, self._guarded.passes, now)
         return replace(
             status,
             role="leader",
@@ -349,12 +347,12 @@ class CallServer:
         return identity_of(JobId(service.name), self._me, service.row.begun_at)
 
     def _unguarded_status(self, service: Service, now: Instant) -> ServiceStatus:
-        status = status_of(service, self._router, self._services.passes, now)
+        status = status_of(service, self._cluster, self._services.passes, now)
         return replace(
             status,
             group=self.identity(service),
             message=abridged(status.message),
-            home=named(self._router, self._me),
+            home=named(self._cluster, self._me),
         )
 
     def _show_at_home(
@@ -444,7 +442,7 @@ class CallServer:
 
     def _log_reply(self, call: ServiceCall, log: Sequence[LoggedTurn], turns: int) -> ServiceReply:
         """Return the reply with a log that has covered a number of turns, and with its losses."""
-        logs = reported_log(log, self._router)
+        logs = reported_log(log, self._cluster)
         here = self._cluster.directory.name_of(self._me)
         loss = ""
         if len(logs) < len(log) or len(log) == LOGGED_TURNS_MAX:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
+from meshd.cluster.cluster import Cluster
 from meshd.orbits.sky.timescale import format_time
-from meshd.routing.router import Router
 from meshd.scheduler.placement.succession import PlacePasses
 from meshd.scheduler.services.service import Service
 from protocols.bounds import TEXT_MAX
@@ -18,12 +18,14 @@ PassesOf: TypeAlias = Callable[[Service, Instant], PlacePasses]
 """A function that returns the passes of the known satellites over a service's region."""
 
 
-def status_of(service: Service, router: Router, passes_of: PassesOf, now: Instant) -> ServiceStatus:
+def status_of(
+    service: Service, cluster: Cluster, passes_of: PassesOf, now: Instant
+) -> ServiceStatus:
     """Return the status of a service whose turns this node drives."""
     row = service.row
     tenures = tuple(
         ReportedTenure(
-            named(router, each.node), each.begin, each.finish, each.turns, each.gap_ns, each.why
+            named(cluster, each.node), each.begin, each.finish, each.turns, each.gap_ns, each.why
         )
         for each in service.tenures
     )
@@ -39,22 +41,20 @@ def status_of(service: Service, router: Router, passes_of: PassesOf, now: Instan
         turn=row.turn,
         state=row.state,
         stored_at=row.stored_at or max((each.finish for each in tenures), default=0),
-        host=named(router, row.node) if row.node else None,
-        successor=named(router, service.standby.node) if service.standby else None,
+        host=named(cluster, row.node) if row.node else None,
+        successor=named(cluster, service.standby.node) if service.standby else None,
         code=row.reason or service.code,
-        message=diagnosis(service, router, passes_of, now),
+        message=diagnosis(service, cluster, passes_of, now),
         tenures=tenures,
         version=row.version or 0,
     )
 
 
-def named(router: Router, node: NodeId) -> NamedNode:
-    return NamedNode(
-        node, router.cluster.directory.name_of(node), router.cluster.directory.site(node)
-    )
+def named(cluster: Cluster, node: NodeId) -> NamedNode:
+    return NamedNode(node, cluster.directory.name_of(node), cluster.directory.site(node))
 
 
-def diagnosis(service: Service, router: Router, passes_of: PassesOf, now: Instant) -> str:
+def diagnosis(service: Service, cluster: Cluster, passes_of: PassesOf, now: Instant) -> str:
     """Explain why a service is failing, stalled or cancelled, or else return ""."""
     row = service.row
     if row.stopped:
@@ -62,11 +62,11 @@ def diagnosis(service: Service, router: Router, passes_of: PassesOf, now: Instan
     if service.code:
         return _explain("its last turn failed", row.spec, service.code, service.message)
     if row.job is not None and service.is_queued and service.job_node:
-        host = router.cluster.directory.name_of(service.job_node)
+        host = cluster.directory.name_of(service.job_node)
         return f"no node is free, so its turn waits behind other work on {host}"
     if row.job is not None or service.due_at > now:
         return ""
-    if service.place is None or not router.cluster.geometry.has_orbits:
+    if service.place is None or not cluster.geometry.has_orbits:
         return "no node is available to run its next turn"
     passes = passes_of(service, now)
     if passes.stays(now):
@@ -74,7 +74,7 @@ def diagnosis(service: Service, router: Router, passes_of: PassesOf, now: Instan
     if (rise := passes.next_to_rise(now, ())) is None:
         return "no node known here is over its region, or comes there soon"
     at, node = rise
-    name = router.cluster.directory.name_of(node)
+    name = cluster.directory.name_of(node)
     return f"no node is over its region; {name} comes at {format_time(at)}"
 
 

@@ -33,12 +33,11 @@ class TurnHosts:
 
     def __init__(self, context: NodeContext, scheduler: Scheduler) -> None:
         self._me = context.me
-        self._router = context.router
         self._cluster = context.cluster
         self._absences = context.absences
         self._scheduler = scheduler
-        self._constraints = PlacementConstraints(context.router)
-        self.finder = PassFinder(context.router)
+        self._constraints = PlacementConstraints(context.cluster)
+        self.finder = PassFinder(context.cluster)
 
     def passes(self, service: Service, now: Instant) -> PlacePasses:
         """Return the passes of the known satellites over a service's region, if it has one."""
@@ -73,7 +72,7 @@ class TurnHosts:
     def why_left(self, service: Service, now: Instant) -> str:
         """Return the `Tenure.why` of a handover from a serving node on which no turn has failed."""
         node = service.row.node
-        if is_drained(self._router, node):
+        if is_drained(self._cluster, node):
             return "draining"
         if self._meets_outage(service, node, now):
             return "outage"

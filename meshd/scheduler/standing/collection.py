@@ -11,12 +11,12 @@ from itertools import takewhile
 from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.core import BlobFailed, BlobStored, BlobWanted, Effect, Note, OwnerKind
 from meshd.core.storage import DAMAGED, Retention
 from meshd.core.trust.trust import Trust
 from meshd.network.blobs.choice import SOURCE_FAULTS
 from meshd.network.blobs.pins import PinSet
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.standing import origin_rows
 from meshd.scheduler.standing.member import RELEASE_NS
@@ -52,11 +52,11 @@ class Collection:
     """Holds, repairs, releases and forgets what the standing jobs of an origin have stored."""
 
     def __init__(
-        self, me: NodeId, router: Router, trust: Trust, stored: PinSet, retention: Retention
+        self, me: NodeId, cluster: Cluster, trust: Trust, stored: PinSet, retention: Retention
     ) -> None:
         self._trust = trust
         self._me = me
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._stored = stored
         self._holds = stored.holds
         self._retention = retention

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import protocols
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.network.courier import Courier
 from meshd.routing.router import Router
 from protocols.packet_labels import PacketLabel
@@ -21,7 +22,7 @@ A report is answered only when its results have been fetched, and its repetition
 
 
 def standing_courier(
-    me: NodeId, use: PacketLabel, port: str, router: Router
+    me: NodeId, use: PacketLabel, port: str, router: Router, cluster: Cluster
 ) -> Courier[StandingMessage]:
     """Return the courier with which one side of standing jobs sends to the other side's `port`."""
-    return Courier(me, use, port, protocols.STANDING, router, pieces=PIECES_AWAITED)
+    return Courier(me, use, port, protocols.STANDING, router, cluster, pieces=PIECES_AWAITED)

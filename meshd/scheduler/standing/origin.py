@@ -103,11 +103,14 @@ class StandingOrigin:
 
     def __init__(self, context: NodeContext, trust: Trust, retention: Retention) -> None:
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._trust = trust
-        self._pace = context.pace
-        self._courier = standing_courier(me, PacketLabel.STANDING_ORDERS, ORDER_PORT, router)
-        self._collection = Collection(me, router, trust, context.pins, retention)
+        self._pace = context.cluster.pace
+        self._courier = standing_courier(
+            me, PacketLabel.STANDING_ORDERS, ORDER_PORT, router, context.cluster
+        )
+        self._collection = Collection(me, context.cluster, trust, context.pins, retention)
         self.jobs: dict[str, StandingJob] = {}
         self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
@@ -277,10 +280,10 @@ class StandingOrigin:
         order = job.row.order
         if job.row.stopped:
             return StandingStop(order.job)
-        if self._router.cluster.directory.is_too_old(node):
+        if self._cluster.directory.is_too_old(node):
             return None
         order = replace(order, collected_through=job.members[node].row.collected_through)
-        if self._router.cluster.directory.knows(node):
+        if self._cluster.directory.knows(node):
             return order
         return replace(order, spec=without_reservations(order.spec))
 
@@ -338,7 +341,7 @@ class StandingOrigin:
         # A member that had stopped had nothing to lose, and 0 only follows a change of release.
         if before.incarnation is None or before.state == "stopped" or not report.incarnation:
             return [member.persist()]
-        name = self._router.cluster.directory.name_of(before.node)
+        name = self._cluster.directory.name_of(before.node)
         return [member.persist(), Note("standing-reset", {"job": before.job, "member": name})]
 
     def _on_version(
@@ -461,7 +464,7 @@ class StandingOrigin:
             return []
         member.code = ""
         member.uncollected = max(0, member.uncollected - 1)
-        steady = self._router.cluster.steady.read(now)
+        steady = self._cluster.steady.read(now)
         steady_at = None if steady == now else steady
         result = CollectedResult(job.name, job.last + 1, member.row.node, now, outcome, steady_at)
         effects = self._collection.add(job, result)

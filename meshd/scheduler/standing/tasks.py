@@ -15,6 +15,7 @@ from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     Effect,
     JobCancelled,
@@ -28,7 +29,6 @@ from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.files.published import REPAIR_WAIT_NS
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.job_ids import is_task, parse_id, task_run_id
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus
@@ -85,10 +85,10 @@ class Tasks:
     """Takes the files of standing jobs through their runs to a stored result or an error."""
 
     def __init__(
-        self, me: NodeId, router: Router, scheduler: Scheduler, blobs: Blobs, removals: Removals
+        self, me: NodeId, cluster: Cluster, scheduler: Scheduler, blobs: Blobs, removals: Removals
     ) -> None:
         self._me = me
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._scheduler = scheduler
         self._blobs = blobs
         self._removals = removals

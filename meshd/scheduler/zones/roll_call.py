@@ -13,6 +13,7 @@ from collections.abc import Callable
 from random import Random
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     Effect,
     Event,
@@ -26,7 +27,6 @@ from meshd.core import (
     ZonesWanted,
 )
 from meshd.core.refusals import refusal
-from meshd.routing.router import Router
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.aggregator import Aggregator
 from meshd.scheduler.zones.directory import ZoneDirectory
@@ -86,7 +86,7 @@ class RollCalls:
     def __init__(
         self,
         me: NodeId,
-        router: Router,
+        cluster: Cluster,
         layout: ZoneLayout,
         load: Callable[[Instant], Beacon],
         rng: Random,
@@ -94,17 +94,17 @@ class RollCalls:
         is_active: bool = True,
     ) -> None:
         self._me = me
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._layout = layout
         self._load = load
         self._rng = rng
         self._is_active = is_active
-        self._round_ns = router.cluster.pace.stretch(ROUND_NS)
-        lifetime_ns = router.cluster.pace.stretch(ZONE_MESSAGE_NS)
+        self._round_ns = cluster.pace.stretch(ROUND_NS)
+        lifetime_ns = cluster.pace.stretch(ZONE_MESSAGE_NS)
         self._messenger = Messenger(
             me, PacketLabel.ROLL_CALLS, ZONE_PORT, protocols.ZONE, lifetime_ns
         )
-        self.directory = ZoneDirectory(layout, self._messenger, router.cluster.pace)
+        self.directory = ZoneDirectory(layout, self._messenger, cluster.pace)
         self.liveness = LivenessMap(layout)
         self.aggregator: Aggregator | None = None
         self._linked: dict[NodeId, None] = {}

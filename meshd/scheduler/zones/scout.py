@@ -17,6 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.core import PayloadOffered, ZonesWanted
 from meshd.routing.peer_lookups import LOOKUP_LIFETIME_NS, LOOKUP_PORT
 from meshd.routing.router import Router
@@ -75,13 +76,14 @@ class Scout:
         me: NodeId,
         use: PacketLabel,
         router: Router,
+        cluster: Cluster,
         zones: ZoneDirectory | None,
         rng: Random,
         instance: str = "",
     ) -> None:
         self._ids = PacketIds(me, use, instance=instance)
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._zones = zones
         self._rng = rng
         self._searches: dict[Hashable, _Search] = {}

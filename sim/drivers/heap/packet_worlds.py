@@ -14,6 +14,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import Event, FrameReceived, PayloadOffered, PlanLoaded, RosterLoaded
 from meshd.network.forwarding.echo import PING_PORT
 from meshd.node.node import Node
@@ -91,7 +92,7 @@ class PlannedWorld(PathWorld):
         the run in chronological order.
         """
         self.links.follow_plan(self.plan, end)
-        router = PlanRouter(self.hosts_by_index[0].id)
+        router = PlanRouter(Cluster(self.hosts_by_index[0].id))
         for event in (RosterLoaded(self.roster), PlanLoaded(self.plan)):
             router.handle(event, self.now)
         ids = {name: PacketIds(host.id, APPLICATION_IDS) for name, host in self.hosts.items()}

@@ -59,7 +59,7 @@ class HostContexts:
             plan_source=self._plan_source,
             node=driver.node,
             driver=driver,
-            names=NodeNames(host.id, driver.node.router),
+            names=NodeNames(host.id, driver.node.router, driver.node.cluster),
             listeners=_FixedAddresses((host.address,)),
             restore_failures=failures,
             owners=Owners(home, failures),

@@ -38,7 +38,7 @@ def place_below(fleet: DaemonFleet, *sites: int) -> str:
     """Return the coordinates of the point below the middle of some satellites in a minute."""
     context = fleet.daemons[NAMES[0]].context
     at = np.array([context.clock.now() + MINUTE])
-    positions = context.node.router.geometry.positions_km(np.array(sites), at.repeat(len(sites)))
+    positions = context.node.cluster.geometry.positions_km(np.array(sites), at.repeat(len(sites)))
     position = positions.mean(axis=0, keepdims=True)
     longitude, latitude = (float(each[0]) for each in ground_points_deg(position, at))
     return f"{abs(latitude):.2f}{'NS'[latitude < 0]},{abs(longitude):.2f}{'EW'[longitude < 0]}"

@@ -39,7 +39,7 @@ async def star(folder: Path, *names: str) -> AsyncIterator[tuple[DaemonGroup, Da
         size = 1 + len(names)
         await until(
             lambda: all(
-                len(d.node.router.directory.members) == size for d in fleet.daemons.values()
+                len(d.node.cluster.directory.members) == size for d in fleet.daemons.values()
             )
         )
         with patience.fail_after(90):

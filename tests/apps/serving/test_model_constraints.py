@@ -53,7 +53,7 @@ async def test_labels_hold_through_failures_and_restarts(tmp_path: Path) -> None
         for name, accelerator in (("a", ()), ("b", ("cuda",))):
             config = Config(name=name, label=("eu",), accelerator=accelerator, emulate_light=True)
             group.join(station, await group.up(name, config))
-        await until(lambda: len(station.node.router.directory.members) == 4)
+        await until(lambda: len(station.node.cluster.directory.members) == 4)
         for wrong, why in REFUSED:
             fields = {"name": "x", "kind": "onnx", "parts": [], "memory_mb": 1} | wrong
             with pytest.raises(MeshError, match=why):
@@ -133,7 +133,7 @@ def test_a_sunlit_model_is_not_loaded_on_the_dark_satellite_overhead(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def look(mesh: NodeMesh) -> list[bool]:
-        geometry = mesh.world.node("Origin").router.geometry
+        geometry = mesh.world.node("Origin").cluster.geometry
         lights = (geometry.sunlight(geometry.site_of(name)) for name in hosts_of(mesh))
         return [light.share(mesh.now) > 0 for light in lights]
 

@@ -104,7 +104,7 @@ async def test_the_model_of_a_revoked_node_is_cancelled_everywhere(tmp_path: Pat
         group.join(origin, host)
         group.join(user, host)
         await until(
-            lambda: all(len(d.node.router.directory.members) == 3 for d in (origin, host, user))
+            lambda: all(len(d.node.cluster.directory.members) == 3 for d in (origin, host, user))
         )
         with patience.fail_after(90):
             package = package_onnx(DIGITS / "digits.onnx")

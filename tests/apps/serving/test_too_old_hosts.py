@@ -27,7 +27,7 @@ async def downgrade(daemon, observer) -> None:
     """Let a daemon advertise an old release, and wait until another has learned of it."""
     features = tuple(name for name in daemon.node.config.features if name != OLDEST_PEER)
     daemon.context.driver.post(SkyRulesChanged(features, ()))
-    await until(lambda: observer.node.router.directory.is_too_old(daemon.context.me))
+    await until(lambda: observer.node.cluster.directory.is_too_old(daemon.context.me))
 
 
 async def test_work_that_only_an_old_node_could_run_is_refused(tmp_path: Path) -> None:
@@ -41,7 +41,7 @@ async def test_a_node_that_is_too_old_is_named_and_hosts_no_model(tmp_path: Path
     async with star(tmp_path, "old", "new") as (group, station):
         old = group.fleet.daemons["old"]
         await downgrade(old, station)
-        directory = station.node.router.directory
+        directory = station.node.cluster.directory
         assert not directory.is_too_old(NodeId("unknown"))
 
         async def output_of(command, **options) -> str:

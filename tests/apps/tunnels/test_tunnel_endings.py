@@ -56,7 +56,7 @@ class Pair:
         self.group.join(self.near, self.far)
         for a, b in ((self.near, self.far), (self.far, self.near)):
             router = a.node.router
-            await until(lambda b=b, router=router: b.context.me in router.directory.members)
+            await until(lambda b=b, router=router: b.context.me in router.cluster.directory.members)
             await until(
                 lambda b=b, router=router: router.is_reachable(
                     b.context.me, b.context.clock.now(), PROMPT

@@ -52,7 +52,7 @@ async def diamond(folder: Path) -> AsyncIterator[tuple[DaemonGroup, Daemon, Daem
                     b.context.me, a.context.clock.now(), PROMPT
                 )
             )
-            await until(lambda a=a: len(a.node.router.directory.members) == 4)
+            await until(lambda a=a: len(a.node.cluster.directory.members) == 4)
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         fleet.nursery.start_soon(trio.serve_listeners, echo, listeners)
         with patience.fail_after(30):

@@ -94,7 +94,7 @@ def test_a_node_that_was_away_for_days_links_to_one_that_it_never_met() -> None:
     for name in "abd":
         fleet.world.restart(name)
     fleet.world.run_for(MINUTE)
-    assert fleet.id("d") not in fleet.world.node("a").router.directory.members
+    assert fleet.id("d") not in fleet.world.node("a").cluster.directory.members
     assert fleet.links("d", "a") and fleet.works("b", "d")
 
 
@@ -108,7 +108,7 @@ def test_a_stranger_behind_an_old_node_is_no_member_for_an_upgraded_one() -> Non
     fleet = OpenFleet()
     fleet.move("a")
     assert fleet.links("stranger", "b")
-    assert fleet.id("stranger") not in fleet.world.node("a").router.directory.members
+    assert fleet.id("stranger") not in fleet.world.node("a").cluster.directory.members
 
 
 def test_a_revoked_node_gains_nothing_by_hiding_its_certificate() -> None:

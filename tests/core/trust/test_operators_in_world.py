@@ -17,7 +17,7 @@ from tests.sim.sample_worlds import LIGHT, START, WORKER, cabled
 
 
 def knows(world: World, name: str, other: str) -> bool:
-    return world.host(other).id in world.node(name).router.directory.members
+    return world.host(other).id in world.node(name).cluster.directory.members
 
 
 def said(world: World, name: str) -> set[tuple[NodeId, int]]:

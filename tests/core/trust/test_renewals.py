@@ -113,7 +113,7 @@ def test_a_renewal_crosses_a_relay_and_no_link_drops_at_the_old_expiry() -> None
     for name, before in zip("abc", links, strict=True):
         assert own(world, name) == renewed[name] and state(world, name, "a") == ("renewed", "")
         assert [n.link for n in world.node(name).neighbours.view()] == [n.link for n in before]
-        shown = world.node("a").router.directory.members[world.host(name).id].presence
+        shown = world.node("a").cluster.directory.members[world.host(name).id].presence
         assert shown.certificate == renewed[name]
     assert world.node("a").renewals.next_deadline() is None
 
@@ -159,7 +159,7 @@ def test_a_late_renewal_arrives_although_each_end_has_forgotten_the_other() -> N
     until(world, 15)
     assert is_linked(world, GROUND, SATELLITE)
     until(world, 40)
-    assert world.host(SATELLITE).id not in world.node(GROUND).router.directory.members
+    assert world.host(SATELLITE).id not in world.node(GROUND).cluster.directory.members
     sealed = renew(world, SATELLITE, at=GROUND)
     until(world, 204)
     assert own(world, SATELLITE) == sealed and is_linked(world, GROUND, SATELLITE)
@@ -249,13 +249,15 @@ def test_a_planned_outage_outlives_the_certificate_with_which_it_was_announced()
     c = world.host("c")
     outage = PlannedOutage(START + HOUR, START + 2 * HOUR)
     router = world.node("c").router
-    schedule = router.outages.revised(router.directory.members[c.id], [outage], world.now)
+    schedule = router.cluster.outages.revised(
+        router.cluster.directory.members[c.id], [outage], world.now
+    )
     world.inject(c, Publish(schedule, SCHEDULE_TTL_NS))
     renewed = {name: renew(world, name, at="a") for name in "abc"}
     world.run_for(3 * MINUTE)
     reboot(world, "a")
     world.run_for(MINUTE)
-    known = world.node("a").router.outages.schedules[c.id]
+    known = world.node("a").cluster.outages.schedules[c.id]
     assert (known.outages, known.certificate) == ((outage,), renewed["c"])
     world.node("a").trust.check_schedule(c.id, schedule, world.now)
 
@@ -282,7 +284,7 @@ def test_a_renewal_reaches_a_far_node_of_a_lattice() -> None:
     world.start()
     world.run_for(5 * SECOND)
     near, far = plan.names[0], plan.names[7]
-    assert world.host(far).id not in world.node(near).router.directory.members
+    assert world.host(far).id not in world.node(near).cluster.directory.members
     sealed = renew(world, far, at=near)
     world.run_for(5 * SECOND)
     assert own(world, far) == sealed and state(world, far, near) == ("renewed", "")

@@ -31,7 +31,7 @@ class Holder:
     def boot(self, now: int) -> None:
         self.now = now
         context = lone_context(ME)
-        self.steady = context.steady
+        self.steady = context.cluster.steady
         self.trust = Trust(ME, TrustPolicy((Operator(ACME), Operator(RIVAL))), modelled_verifier())
         self.gossip = new_gossip(context, Random(1), self.trust)
         self.handle(Started(tuple(self.rows.items())))

@@ -43,7 +43,6 @@ from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
 from meshd.network.gossip.scope import GossipScope
 from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
-from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.certificate import ELEMENTS, Certificate, Revocations, SignedCertificate
 from protocols.errors import ProtocolError
@@ -56,6 +55,7 @@ from protocols.types import HOUR, MINUTE, SECOND, JobId, LinkId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.core.trust.trust_policies import EVER, Authority, allowing, hash_of, trusting
 from tests.node.machines import lone_context, new_runner
+from tests.routing.new_routers import router_and_cluster
 
 T0 = 1_000 * HOUR
 """Mission time at which each test starts."""
@@ -352,7 +352,7 @@ class NeighboursHarness:
 
     def __init__(self, trust: Trust) -> None:
         self.trust = trust
-        self.machine = Neighbours(ME, "me", PlanRouter(ME), trust)
+        self.machine = Neighbours(ME, "me", *router_and_cluster(ME), trust)
         self.machine.handle(Started(), T0)
         self.machine.handle(LinkUp(LINK, A, False), T0)
 
@@ -388,7 +388,7 @@ def test_a_neighbour_without_a_certificate_loses_its_link() -> None:
 
 def test_a_hello_has_the_nodes_own_certificate() -> None:
     mine = ACME.certify(ME)
-    (sent,) = Neighbours(ME, "", PlanRouter(ME), trusting(ME, ACME, mine=mine)).handle(
+    (sent,) = Neighbours(ME, "", *router_and_cluster(ME), trusting(ME, ACME, mine=mine)).handle(
         LinkUp(LINK, A, True), T0
     )
     assert isinstance(sent, SendFrame)

@@ -24,7 +24,7 @@ async def test_neither_another_user_nor_another_operator_reaches_a_service(fast_
     stranger = await member(fast_group, "d", *trusted, by=shared.theirs, slots=1)
     for daemon in (*peers, stranger):
         fast_group.join(daemon, shared.daemon)
-    await until(lambda: all(len(each.node.router.directory.members) == 4 for each in peers))
+    await until(lambda: all(len(each.node.cluster.directory.members) == 4 for each in peers))
     alice, bob = shared.token("work"), shared.token("work")
     body = {"service": "hers", "spec": ECHO, "guardians": 3}
     address = (await shared.ask(alice, "POST", "/services", body)).json()["address"]

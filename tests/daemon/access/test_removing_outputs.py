@@ -46,10 +46,10 @@ async def test_a_holder_removes_outputs_only_for_its_own_operator(fast_group, op
     other = await member(fast_group, "b", shared.ours, shared.theirs, by=by)
     fast_group.join(shared.daemon, other)
     node = shared.daemon.node
-    await until(lambda: node.trust.operator_of(other.node.router.directory.me) == by.id)
+    await until(lambda: node.trust.operator_of(other.node.cluster.directory.me) == by.id)
     removals = node.scheduler.removals
     request = RemoveJobs((), outputs=tuple(removals.unrecorded_outputs(job)))
     effects = removals.on_request(
-        other.node.router.directory.me, request, fast_group.shared.clock.now()
+        other.node.cluster.directory.me, request, fast_group.shared.clock.now()
     )
     assert any(isinstance(each, FileRemoved) for each in effects) == (operator == "ours")

@@ -95,7 +95,7 @@ async def test_a_sink_gives_a_result_only_to_its_user(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     sink = await member(fast_group, "b", shared.ours)
     fast_group.join(shared.daemon, sink)
-    await until(lambda: len(shared.daemon.node.router.directory.members) == 2)
+    await until(lambda: len(shared.daemon.node.cluster.directory.members) == 2)
     alice = shared.token("work")
     await complete(shared, alice, "far", sink="b", guardians=1)
     assert (await ask(sink, Permit(alice), Result("far"))).outputs[0].size == 5

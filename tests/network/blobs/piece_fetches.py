@@ -6,11 +6,11 @@ import protocols
 from meshd.core import Effect, PayloadArrived, PayloadOffered, PieceWritten, Started
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import new_context
-from meshd.routing.plan_router import PlanRouter
 from protocols.blob import BlobMessage, Chunk, Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.types import SECOND, NodeId, PacketId
+from tests.routing.new_routers import router_and_cluster
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -35,7 +35,7 @@ CID = cid_of(DATA)
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
-    fetcher = Blobs(new_context(PlanRouter(ME)))
+    fetcher = Blobs(new_context(*router_and_cluster(ME)))
     fetcher.handle(Started(blobs=tuple(cid_of(blob) for blob in blobs)), T0)
     return fetcher
 

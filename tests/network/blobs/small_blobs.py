@@ -5,9 +5,9 @@ from __future__ import annotations
 from meshd.core import BlobsHeld, BlobWanted, Effect, OwnerKind, Started
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import new_context
-from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
 from protocols.types import SECOND, Cid, NodeId
+from tests.routing.new_routers import router_and_cluster
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -26,7 +26,7 @@ CID = cid_of(DATA)
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
-    fetcher = Blobs(new_context(PlanRouter(ME)))
+    fetcher = Blobs(new_context(*router_and_cluster(ME)))
     fetcher.handle(Started(blobs=tuple(cid_of(blob) for blob in blobs)), T0)
     return fetcher
 

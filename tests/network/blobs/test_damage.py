@@ -22,10 +22,10 @@ from meshd.core import (
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.pins import IDLE_NS, REPAIR_AGAIN_NS
 from meshd.network.context import new_context
-from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
 from protocols.types import SECOND
 from tests.network.blobs.small_blobs import CID, DATA, ME, T0, hold, new_blobs, want
+from tests.routing.new_routers import router_and_cluster
 
 NOTE = Note("blob-damaged", {"cid": CID})
 """The report of damage to the test blob."""
@@ -107,7 +107,7 @@ def test_repairs_of_one_blob_are_an_hour_apart() -> None:
 
 
 def test_sizes_are_known_after_a_restart() -> None:
-    blobs = Blobs(new_context(PlanRouter(ME)))
+    blobs = Blobs(new_context(*router_and_cluster(ME)))
     blobs.handle(Started(blobs=(CID,), blob_sizes=(5,)), T0)
     assert blobs.pins.sizes == {CID: 5}
 

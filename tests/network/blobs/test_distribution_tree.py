@@ -130,7 +130,7 @@ def test_no_order_of_requests_makes_nodes_wait_in_a_cycle() -> None:
     world = line(NAMES)
     cid = shared(world, "n0")
     context = world.node("n0").context
-    tracker = referrals.Referrals(context.me, context.router, context.holds)
+    tracker = referrals.Referrals(context.me, context.router, context.cluster, context.holds)
     peers = [world.host(name).id for name in NAMES[1:]]
     parents: dict[NodeId | None, NodeId | None] = {}
     rng = Random(1)

@@ -57,6 +57,7 @@ from tests.network.blobs.piece_fetches import (
     wrote,
 )
 from tests.network.blobs.small_blobs import hold
+from tests.routing.new_routers import router_and_cluster
 
 
 def want(blobs: Blobs, source: NodeId = SOURCE, lifetime_s: int = 600) -> list[Effect]:
@@ -320,7 +321,7 @@ def test_a_kept_blob_survives_restarts_and_releases() -> None:
     assert blobs.handle(BlobKept(CID, True), T0) == []
     assert want(blobs) == [BlobStored(CID, 0)]
     assert blobs.handle(BlobUnwanted(CID), T0) == []
-    restarted = Blobs(new_context(PlanRouter(ME)))
+    restarted = Blobs(new_context(*router_and_cluster(ME)))
     restarted.handle(Started(((row.key, b""),), (CID,)), T0)
     assert restarted.next_deadline() is None and restarted.pins.is_kept(CID)
     removed = [Persist(row.key, None), ReleaseBlob(CID)]

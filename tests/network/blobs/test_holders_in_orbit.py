@@ -77,7 +77,7 @@ def copies(world: World, cid: Cid, *names: str) -> float:
 def source_of(world: World, name: str, cid: Cid) -> str:
     progress = world.node(name).blobs.progress(cid)
     assert progress is not None
-    return world.node(name).router.directory.name_of(progress.source)
+    return world.node(name).cluster.directory.name_of(progress.source)
 
 
 def all_want(world: World, cid: Cid, names: str = "bcda") -> None:

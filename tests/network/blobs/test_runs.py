@@ -95,7 +95,9 @@ def test_each_path_over_planned_lasers_carries_runs() -> None:
 def test_blobs_that_take_turns_travel_in_runs() -> None:
     world = contacts(("az", 0, 600, 1e9))
     ends = world.host("a").id, world.host("z").id
-    assert shared_link(world.node("a").router, *ends, 150 * CHUNK_BYTES_MAX, world.now)
+    assert shared_link(
+        world.node("a").router, world.node("a").cluster, *ends, 150 * CHUNK_BYTES_MAX, world.now
+    )
     transfer = Transfer(world, 150)
     later = transfer.want(151)
     transfer.finish()

@@ -9,12 +9,12 @@ from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, Rea
 from meshd.network.blobs import server
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import new_context
-from meshd.routing.plan_router import PlanRouter
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.transfer_budget import DEFAULT_BUDGET
 from protocols.types import SECOND, Cid, NodeId, PacketId
+from tests.routing.new_routers import router_and_cluster
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -36,7 +36,7 @@ CID_2 = cid_of(b"2")
 
 
 def machine() -> Blobs:
-    return Blobs(new_context(PlanRouter(ME)))
+    return Blobs(new_context(*router_and_cluster(ME)))
 
 
 def request(

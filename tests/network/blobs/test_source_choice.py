@@ -91,7 +91,7 @@ def test_a_silent_source_is_left_after_12_s_and_the_fetch_ends_with_its_last_sou
 
 def test_a_source_that_is_declared_gone_is_left_at_once() -> None:
     blobs = fetching()
-    blobs._router.directory.verdicts[SOURCE] = "gone"
+    blobs._cluster.directory.verdicts[SOURCE] = "gone"
     assert requested(blobs.handle(RoutesChanged(), T0), OTHER) == [0]
 
 

@@ -81,7 +81,10 @@ def test_one_small_node_on_the_route_keeps_the_initial_window_small(small: str) 
 def test_a_further_path_needs_as_much_memory_as_the_best(small: str, paths: int) -> None:
     world = lasers("az as sz", small)
     ends = world.host("a").id, world.host("z").id
-    assert len(disjoint_paths(world.node("z").router, *ends, world.now)) == paths
+    assert (
+        len(disjoint_paths(world.node("z").router, world.node("z").cluster, *ends, world.now))
+        == paths
+    )
 
 
 def test_a_new_fetch_waits_for_the_room_that_earlier_ones_hold() -> None:

@@ -280,7 +280,7 @@ def test_a_job_on_a_removed_file_fails_and_says_so():
     job = submit_held(world, "a", "c", "c")
     world.run_for(MINUTE)
     assert world.job(job).row.code == "blob-missing"
-    assert "is no longer on c" in diagnose_inputs(world.job(job), world.node("a").router.directory)
+    assert "is no longer on c" in diagnose_inputs(world.job(job), world.node("a").cluster.directory)
 
 
 @pytest.mark.long
@@ -293,7 +293,7 @@ def test_a_job_whose_holder_is_lost_for_good_fails_and_says_so():
     world.run_for(301 * SECOND)
     view = world.job(job)
     assert view.row.status is JobStatus.FAILED
-    assert "only on c, which is gone" in diagnose_inputs(view, world.node("a").router.directory)
+    assert "only on c, which is gone" in diagnose_inputs(view, world.node("a").cluster.directory)
 
 
 @pytest.mark.long

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     Effect,
     Event,
@@ -81,11 +82,13 @@ class ForwarderHarness:
         rates = [(rate_bps, rate_bps)] * len(contacts)
         plan = plan_from_contacts(("satellite",) * 4, contacts, light, (T0, END), rates_bps=rates)
         self.me = me
-        self.router = PlanRouter(me)
-        self.router.directory.budgets[me] = budget
-        self.neighbours = Neighbours(me, "", self.router, open_trust(me))
-        encryption = Encryption(self.router, modelled_authenticator(me))
-        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption)
+        self.router = PlanRouter(Cluster(me))
+        self.router.cluster.directory.budgets[me] = budget
+        self.neighbours = Neighbours(me, "", self.router, self.router.cluster, open_trust(me))
+        encryption = Encryption(self.router, self.router.cluster, modelled_authenticator(me))
+        self.forwarder = Forwarder(
+            me, self.router, self.router.cluster, self.neighbours, encryption
+        )
         self.router.handle(PlanLoaded(plan), T0)
         for site, node in enumerate(NODES):
             self.router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)

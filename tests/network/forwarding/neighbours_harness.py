@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     Effect,
     FrameReceived,
@@ -55,8 +56,8 @@ class NeighboursHarness:
     def __init__(self, me: NodeId, begin: int = BEGIN, next_begin: int = FINISH) -> None:
         self.me = me
         self.other = B if me == A else A
-        self.router = ConnectedRouter(me)
-        self.neighbours = Neighbours(me, me, self.router, open_trust(me))
+        self.router = ConnectedRouter(Cluster(me))
+        self.neighbours = Neighbours(me, me, self.router, self.router.cluster, open_trust(me))
         contacts = [(0, 1, begin, FINISH)]
         if next_begin > FINISH:
             contacts.append((0, 1, next_begin, 2 * FINISH))

@@ -142,7 +142,7 @@ def test_each_part_is_accepted_lost_and_delivered_like_a_packet_of_its_own() -> 
 def test_a_slow_forwarder_sends_and_loses_batches() -> None:
     harness = ForwarderHarness(A, LINE)
     harness.link(B)
-    harness.router.local_health.on_late_answer(PROMPT_NS + LATE_NS)
+    harness.router.cluster.local_health.on_late_answer(PROMPT_NS + LATE_NS)
     assert len(harness.hear(payload(0))) == 1
     assert harness.hear(payload(1)) == harness.hear(payload(2)) == []
     harness.get(B, Accepted(PacketId("n0"), 1))

@@ -7,6 +7,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     BootstrapAddressChanged,
     LinkLost,
@@ -37,6 +38,7 @@ from protocols.record import Presence, Statement, sign
 from protocols.types import HOUR, SECOND, LinkId, NodeId
 from sim.engine.identity import modelled_signer
 from tests.core.trust.trust_policies import open_trust
+from tests.routing.new_routers import router_and_cluster
 
 T0 = 1_000 * HOUR
 """Mission time at which each test starts."""
@@ -53,7 +55,7 @@ L1 = LinkId(1)
 def new_bootstrap(
     *named: tuple[NodeId, str], rows: tuple[tuple[str, bytes], ...] = ()
 ) -> Bootstrap:
-    bootstrap = Bootstrap(Neighbours(ME, "me", PlanRouter(ME), open_trust(ME)), named)
+    bootstrap = Bootstrap(Neighbours(ME, "me", *router_and_cluster(ME), open_trust(ME)), named)
     assert bootstrap.handle(Started(rows), T0) == []
     return bootstrap
 
@@ -135,7 +137,7 @@ def test_bootstrap_addresses_are_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_bootstrap_link_is_not_saved_for_a_restart() -> None:
-    neighbours = Neighbours(ME, "me", PlanRouter(ME), open_trust(ME))
+    neighbours = Neighbours(ME, "me", *router_and_cluster(ME), open_trust(ME))
     neighbours.handle(Started(), T0)
     effects = neighbours.handle(StandingLinkRequested(A, "/at/A", keep=False), T0)
     assert effects == [OpenLink(A, ("/at/A",))]
@@ -205,7 +207,7 @@ def test_a_full_stored_list_opens_whole_beside_the_settings(monkeypatch) -> None
 
 
 def test_a_seed_that_an_earlier_release_removed_stays_removed() -> None:
-    bootstrap = Bootstrap(Neighbours(ME, "me", PlanRouter(ME), open_trust(ME)))
+    bootstrap = Bootstrap(Neighbours(ME, "me", *router_and_cluster(ME), open_trust(ME)))
     effects = bootstrap.handle(Started(((OLDER_ROW.prefix + A, b"/old"),)), T0)
     assert (effects, bootstrap.view()) == ([Persist(OLDER_ROW.prefix + A, None)], ())
 
@@ -221,10 +223,10 @@ def test_a_link_that_a_user_requests_outlives_the_bootstrap_link() -> None:
 def joined_row(site: str, sites_max: int, monkeypatch: pytest.MonkeyPatch) -> Persist:
     """Return the row that a node at `site` with the seed A writes when it joins."""
     monkeypatch.setattr(planned_gaps, "SITES_MAX", sites_max)
-    router = PlanRouter(ME)
+    router = PlanRouter(Cluster(ME))
     for node, at in ((ME, site), (B, "other")):
         router.handle(StatementAccepted(node, Presence(node, at, ()), T0), T0)
-    (row,) = planned_gaps.PlannedGaps(ME, router).join([A], [B], T0)
+    (row,) = planned_gaps.PlannedGaps(ME, router, router.cluster).join([A], [B], T0)
     assert isinstance(row, Persist)
     return row
 
@@ -234,9 +236,9 @@ def joined_row(site: str, sites_max: int, monkeypatch: pytest.MonkeyPatch) -> Pe
 )
 def test_a_new_site_or_seed_makes_a_node_join_anew(monkeypatch, site, seed, has_joined) -> None:
     row = joined_row("here", 2, monkeypatch)
-    router = PlanRouter(ME)
+    router = PlanRouter(Cluster(ME))
     router.handle(StatementAccepted(ME, Presence(ME, site, ()), T0), T0)
-    gaps = planned_gaps.PlannedGaps(ME, router)
+    gaps = planned_gaps.PlannedGaps(ME, router, router.cluster)
     gaps.restore(((row.key, row.value or b""),), [seed])
     assert gaps.is_gap(T0) == has_joined
 

@@ -34,7 +34,9 @@ ROW = ("caller/A", b"/at/A")
 
 def node_b(*rows: tuple[str, bytes]) -> NeighboursHarness:
     b = NeighboursHarness(B)
-    b.neighbours = Neighbours(B, B, b.router, open_trust(B), instance=Instance("b"))
+    b.neighbours = Neighbours(
+        B, B, b.router, b.router.cluster, open_trust(B), instance=Instance("b")
+    )
     b.neighbours.handle(Started(rows), NOW)
     return b
 

@@ -352,10 +352,10 @@ def test_no_work_is_taken_that_would_end_after_the_last_contact() -> None:
     world.run_for(SECOND)
     leaver = world.host("a").id
     for name in "aX":
-        assert world.node(name).router.outages.work_ends_at(leaver, 0) == (900 - 7) * SECOND
+        assert world.node(name).cluster.outages.work_ends_at(leaver, 0) == (900 - 7) * SECOND
     announce(world, "aX")
     world.run_for(SECOND)
-    assert world.node("X").router.outages.work_ends_at(leaver, 0) is None
+    assert world.node("X").cluster.outages.work_ends_at(leaver, 0) is None
 
 
 @pytest.mark.long
@@ -390,4 +390,4 @@ def test_a_retirement_holds_in_a_mission_of_the_year_2050() -> None:
     world = world_of(ring("old", RING))
     announce(world, "b", RetiredSite("a", at))
     world.run_for(SECOND)
-    assert world.node("b").router.outages.is_retired(world.host("a").id, at)
+    assert world.node("b").cluster.outages.is_retired(world.host("a").id, at)

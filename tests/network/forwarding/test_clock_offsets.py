@@ -60,7 +60,7 @@ def test_a_packet_expires_on_time_whatever_the_clocks_on_its_path(
     now = T0 + age_ms * MILLISECOND + c_ahead_s * SECOND
     answer(harness, now, now + (b_ahead_s - c_ahead_s) * SECOND, now)
     assert is_delivered(harness.get(B, relayed(b_ahead_s), now)) == is_alive
-    assert harness.router.clocks.ahead_ns(A) == c_ahead_s * SECOND
+    assert harness.router.cluster.clocks.ahead_ns(A) == c_ahead_s * SECOND
 
 
 def test_a_relay_cannot_extend_a_life_by_much_more_than_the_tolerance() -> None:
@@ -77,9 +77,9 @@ def test_a_slow_answer_is_not_taken_for_an_offset() -> None:
 def test_a_round_trip_that_spans_a_step_does_not_confirm_the_new_date() -> None:
     harness = receiver()
     now = T0 + 3_600 * SECOND
-    harness.router.steady.on_step(3_600 * SECOND, now)
+    harness.router.cluster.steady.on_step(3_600 * SECOND, now)
     answer(harness, T0, T0, now)
-    assert harness.router.steady.unconfirmed_ns == 3_600 * SECOND
+    assert harness.router.cluster.steady.unconfirmed_ns == 3_600 * SECOND
 
 
 def test_after_a_step_a_packet_that_looks_expired_is_repeated_and_delivered() -> None:

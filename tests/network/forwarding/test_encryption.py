@@ -204,7 +204,7 @@ def ring(earlier: bool = False) -> tuple[World, Tap, str, str]:
     tap = Tap(world)
     world.start()
     world.run_for(3 * SECOND)
-    assert world.host(last).id not in world.node(first).router.directory.members
+    assert world.host(last).id not in world.node(first).cluster.directory.members
     return world, tap, first, last
 
 

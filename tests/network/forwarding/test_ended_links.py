@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     CloseLink,
     Effect,
@@ -46,10 +47,12 @@ class Pair:
 
     def restart(self) -> None:
         for node, peer in OTHER.items():
-            router = PlanRouter(node)
+            router = PlanRouter(Cluster(node))
             presence = Presence(peer, "", ("/x",), features=self.features)
             router.handle(StatementAccepted(peer, presence, T0), T0)
-            self.ends[node] = Neighbours(node, node, router, open_trust(node), 0, Instance(node))
+            self.ends[node] = Neighbours(
+                node, node, router, router.cluster, open_trust(node), 0, Instance(node)
+            )
             rows = tuple((key, value) for key, value in self.rows[node].items() if value)
             self.run((node, Started(rows)))
 

@@ -78,7 +78,7 @@ def test_no_packet_waits_if_relays_do_send_it_back(monkeypatch, cables: tuple[st
 def test_the_only_open_link_is_spared_at_the_first_return_alone() -> None:
     harness = ForwarderHarness(A, [*LINE, (0, 3, T0 + 20 * SECOND, END)])
     harness.link(B)
-    harness.router.clocks.learn(B, -30 * SECOND)
+    harness.router.cluster.clocks.learn(B, -30 * SECOND)
     again = packet(to=D, hops=(A, B, A))
     assert harness.get(B, packet(to=D, hops=(A, B))) == [to(B, Accepted(P, 2)), to(B, again)]
     assert harness.get(B, packet(to=D, hops=(A, B, A, B))) == [to(B, Accepted(P, 4))]

@@ -29,7 +29,6 @@ from meshd.network.forwarding import neighbours as limits
 from meshd.network.forwarding.dialing import DialBackoff
 from meshd.network.forwarding.handshake import REFUSALS_MAX, LinkRefusals
 from meshd.network.forwarding.neighbours import Neighbours
-from meshd.routing.plan_router import PlanRouter
 from protocols.forward import Accepted
 from protocols.link import FEATURES, VERSION, Bye, Hello
 from protocols.outage import OutageSchedule, PlannedOutage
@@ -45,6 +44,7 @@ from tests.network.forwarding.neighbours_harness import (
     B,
     NeighboursHarness,
 )
+from tests.routing.new_routers import router_and_cluster
 
 
 def test_lower_node_dials_when_the_contact_begins() -> None:
@@ -289,7 +289,7 @@ def test_standing_link_is_kept_outside_contacts_and_over_restarts() -> None:
     assert harness.hello(L1, T0) == [LinkReady(L1, A, False, 0)]
     assert harness.wake() == (BEGIN, [])
     assert harness.wake() == (FINISH, [])
-    restarted = Neighbours(B, "B", PlanRouter(B), open_trust(B))
+    restarted = Neighbours(B, "B", *router_and_cluster(B), open_trust(B))
     assert restarted.handle(Started(rows=(("standing/A", b"/x"),)), T0) == [OpenLink(A, ("/x",))]
 
 
@@ -391,7 +391,7 @@ def test_a_link_that_is_dialled_early_waits_for_its_contact() -> None:
 def test_a_clock_that_steps_back_out_of_an_outage_leaves_no_timer_in_the_past() -> None:
     harness = NeighboursHarness(A)
     schedule = OutageSchedule(B, "", 0, (PlannedOutage(FINISH, 2 * FINISH),))
-    harness.router.outages.handle(StatementAccepted(B, schedule, FINISH), FINISH)
+    harness.router.cluster.outages.handle(StatementAccepted(B, schedule, FINISH), FINISH)
     harness.wake()
     harness.ready(L1, BEGIN)
     at, _ = harness.wake()

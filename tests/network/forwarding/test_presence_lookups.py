@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PayloadOffered
 from meshd.network.forwarding import presence_lookups as limits
 from meshd.network.forwarding.presence_lookups import REPLY_WAIT_NS, PresenceLookups
 from meshd.routing.peer_lookups import LOOKUP_LIFETIME_NS
-from meshd.routing.plan_router import PlanRouter
 from protocols.types import MINUTE, NodeId, PacketId
 
 ME = NodeId("me")
@@ -21,7 +21,7 @@ def offer(number: int, size: int = 1) -> PayloadOffered:
 
 @pytest.fixture
 def lookups() -> PresenceLookups:
-    return PresenceLookups(ME, PlanRouter(ME))
+    return PresenceLookups(ME, Cluster(ME))
 
 
 def test_a_site_is_pinged_once_a_second_and_each_payload_waits_its_own_time(

@@ -201,5 +201,7 @@ def test_no_guardian_is_chosen_behind_a_link_that_heartbeats_would_fill(
     world.run_for(20 * SECOND)
     node = world.node("ground")
     me = world.host("ground").id
-    chosen = choose_replicas(node.router, node.scheduler.loads, me, (), world.now + HOUR, world.now)
+    chosen = choose_replicas(
+        node.router, node.router.cluster, node.scheduler.loads, me, (), world.now + HOUR, world.now
+    )
     assert len(list(chosen)) == count

@@ -177,7 +177,7 @@ def test_a_neighbour_in_a_lattice_learns_the_budget_of_each_start():
     near, far = best_path()[1:3]
     world = mesh([near, far], transfer_memory_mb=2048)
     host = world.host(far)
-    budgets = world.node(near).router.directory.budgets
+    budgets = world.node(near).cluster.directory.budgets
     assert budgets[host.id].memory_mb == 2048
     world.kill(far)
     host.config = replace(host.config, transfer_memory_mb=64)

@@ -200,7 +200,7 @@ def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: 
 
 def test_a_slow_node_relays_beacons_later_and_other_statements_at_once() -> None:
     context = lone_context(A)
-    health = context.local_health
+    health = context.cluster.local_health
     machine = new_gossip(context, Random(A))
     machine.handle(Started(()), T0)
     machine.handle(LinkReady(LINK, B, True, 0), T0)

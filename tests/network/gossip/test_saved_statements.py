@@ -50,7 +50,7 @@ def boot(
 ) -> tuple[Gossip, SteadyClock, list[Effect]]:
     """Start gossip at `now`, on a node whose clock showed `NOW` when it last ran."""
     context = lone_context(me)
-    steady = context.steady
+    steady = context.cluster.steady
     row = steady.save(NOW)
     steady.restore([(row.key, row.value or b"")], now)
     machine = new_gossip(context, Random(me), trust)

@@ -76,7 +76,7 @@ def test_one_that_never_launched_is_found_out_by_its_neighbours_and_gets_no_work
     world.run_for(30 * SECOND)
     missing = world.host(dead).id
     london = world.node("London")
-    assert missing in london.router.directory.members
+    assert missing in london.router.cluster.directory.members
     assert london.router.predict(london.config.node, missing, world.now) is None
     sink = world.host("Tokyo").id
     offered = london.scheduler.loads.candidates("onnx", sink, world.now)

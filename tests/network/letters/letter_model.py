@@ -28,10 +28,10 @@ from meshd.core import (
 from meshd.network.letters.letters import Letters
 from meshd.network.letters.outbox import LETTER_PORT
 from meshd.network.letters.restored import after_restore
-from meshd.routing.plan_router import PlanRouter
 from protocols.letter import INBOX, Letter, LetterMessage
 from protocols.types import HOUR, MINUTE, Instant, NodeId, PacketId
 from tests.network.letters.letter_node import T0, A, B, LetterNode
+from tests.routing.new_routers import router_and_cluster
 from tests.state_search import SearchResult, search
 
 DAY = 24 * HOUR
@@ -216,7 +216,7 @@ class LetterModel:
     def _run(self, me: NodeId, seed: int, inputs: tuple[tuple[Event, Instant], ...]) -> Transition:
         """Give a new machine all inputs since its start, and return what the last one has done."""
         node = LetterNode(me)
-        machine = Letters(me, PlanRouter(me), seed)
+        machine = Letters(me, *router_and_cluster(me), seed)
         for event, now in inputs:
             if isinstance(event, Started):
                 node.rows = dict(event.rows)

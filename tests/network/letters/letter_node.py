@@ -14,9 +14,9 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.network.letters.letters import Letters
-from meshd.routing.plan_router import PlanRouter
 from protocols.letter import Letter
 from protocols.types import SECOND, Instant, NodeId, PacketId
+from tests.routing.new_routers import router_and_cluster
 
 T0 = 1_000 * SECOND
 """Mission time at which each test starts."""
@@ -33,11 +33,11 @@ class LetterNode:
         self.restarts = 0
         self.rows: dict[str, bytes] = {}
         self.reported: list[Effect] = []
-        self.machine = Letters(me, PlanRouter(me, pace))
+        self.machine = Letters(me, *router_and_cluster(me, pace))
 
     def restart(self, now: Instant) -> None:
         self.restarts += 1
-        self.machine = Letters(self.me, PlanRouter(self.me), seed=self.restarts)
+        self.machine = Letters(self.me, *router_and_cluster(self.me), seed=self.restarts)
         self.machine.handle(Started(tuple(sorted(self.rows.items()))), now)
 
     def do(self, effects: list[Effect]) -> list[PayloadOffered]:

@@ -128,7 +128,9 @@ def test_numbers_that_may_have_been_used_go_to_no_earlier_release(feature: str, 
     deliver(a, b, "x")
     restore(a, a.rows)
     router = a.machine.outbox._router
-    router.directory.members[B] = SimpleNamespace(presence=SimpleNamespace(features=(feature,)))
+    router.cluster.directory.members[B] = SimpleNamespace(
+        presence=SimpleNamespace(features=(feature,))
+    )
     router.round_trip = lambda *_: None
     a.machine.outbox._is_thin = lambda *_: False
     assert deliver(a, b, "y") == code
@@ -143,7 +145,7 @@ def test_numbers_follow_a_clock_that_was_behind_and_has_been_corrected() -> None
     a.rows = {}
     a.restart(T0)
     now = T0 + 2 * HOUR
-    steady = a.machine.outbox._router.steady
+    steady = a.machine.outbox._cluster.steady
     steady.on_step(now - T0, now)
     steady.on_neighbour(0, now)
     assert letter_of(a.post("y", now, "s")[0]).number > letter_of(lost).number

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 
 import protocols
 from meshd.base.waits import Pace
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     LetterArrived,
     LetterKept,
@@ -60,7 +61,7 @@ def test_a_held_back_letter_does_not_skip_its_predecessor_after_a_step_of_the_cl
     (second,) = a.post("second", stream="s")
     b.get(second, A)
     step_ns = 10**6 * SECOND
-    b.machine.outbox._router.steady.on_step(step_ns, T0 + step_ns)
+    b.machine.outbox._cluster.steady.on_step(step_ns, T0 + step_ns)
     b.do(b.machine.handle(TimerFired(), T0 + step_ns))
     assert b.unread == []
     assert b.wake()[0] == T0 + step_ns + 3_600 * SECOND and b.unread == ["second"]
@@ -68,7 +69,7 @@ def test_a_held_back_letter_does_not_skip_its_predecessor_after_a_step_of_the_cl
 
 def test_a_letter_that_may_have_arrived_is_not_sent_again_after_its_date() -> None:
     a = LetterNode(A)
-    steady = a.machine.outbox._router.steady
+    steady = a.machine.outbox._cluster.steady
     steady.on_neighbour(0, T0)
     a.post("x")
     now = T0 + 10**6 * SECOND
@@ -130,7 +131,7 @@ def test_a_backlog_is_not_repeated_while_it_may_still_cross_a_route_that_opens_e
 
 def waiting_letter(wait_s: int) -> tuple[LetterNode, ContactRouter]:
     a = LetterNode(A)
-    router = ContactRouter(A)
+    router = ContactRouter(Cluster(A))
     a.machine.outbox._router = router
     router.wait_ns = wait_s * SECOND
     assert len(a.post("x")) == 1

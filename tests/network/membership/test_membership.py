@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.base.waits import Pace
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     Effect,
     Event,
@@ -49,8 +50,8 @@ class MembershipHarness:
 
     def __init__(self, me: NodeId = A, edges: list[tuple[int, int]] = SQUARE) -> None:
         self.me = me
-        self.router = PlanRouter(me)
-        self.membership = Membership(me, self.router)
+        self.router = PlanRouter(Cluster(me))
+        self.membership = Membership(me, self.router, self.router.cluster)
         kinds = ("satellite",) * 4
         contacts = [(a, b, T0, T0 + 600 * SECOND) for a, b in edges]
         span = (T0, T0 + 3_600 * SECOND)
@@ -94,7 +95,7 @@ def test_silence_during_a_contact_is_suspected_and_published_at_once() -> None:
     effects = harness.tell(LinkLost(LinkId(1), B, False, "silent"))
     assert published(effects) == [suspicion_of(B)]
     assert harness.membership.verdict(B) == "suspect", "C may hear it"
-    assert B in harness.router.directory.suspects
+    assert B in harness.router.cluster.directory.suspects
 
 
 def test_the_end_of_a_contact_is_no_evidence() -> None:
@@ -115,11 +116,11 @@ def test_a_link_that_ended_has_two_seconds_to_come_back() -> None:
 
 def test_a_neighbour_has_real_seconds_to_dial_again_under_a_fast_clock() -> None:
     running = MembershipHarness()
-    running.router.pace = Pace(60)
+    running.router.cluster.pace = Pace(60)
     running.tell(LinkLost(LinkId(1), B, False, "peer-closed"))
     assert running.membership.next_deadline() == T0 + 60 * MISSED_NS
     restarted = MembershipHarness()
-    restarted.router.pace = Pace(60)
+    restarted.router.cluster.pace = Pace(60)
     restarted.membership.handle(Started(), T0)
     restarted.tell(StatementAccepted(A, LinkState((StandingLink(tag_of(B), 5),), ()), T0 - SECOND))
     assert restarted.membership.next_deadline() == T0 + 60 * RETURN_NS
@@ -157,7 +158,7 @@ def test_a_new_epoch_refutes_every_suspicion() -> None:
     harness.suspected_by(C, B)
     effects = harness.tell(StatementAccepted(B, Presence(B, "n1", ()), T0 + SECOND), T0 + SECOND)
     assert VerdictChanged(B, "alive") in effects
-    assert B not in harness.router.directory.suspects
+    assert B not in harness.router.cluster.directory.suspects
 
 
 def test_the_last_verdict_is_reported_last() -> None:
@@ -168,7 +169,7 @@ def test_the_last_verdict_is_reported_last() -> None:
     assert harness.membership.verdict(B) == "gone"
     harness.tell(StatementAccepted(C, SuspicionReport(()), T0 + SECOND), T0 + SECOND)
     assert harness.membership.verdict(B) is None
-    assert B not in harness.router.directory.suspects
+    assert B not in harness.router.cluster.directory.suspects
 
 
 def test_a_suspected_node_publishes_its_presence_again_at_limited_intervals() -> None:

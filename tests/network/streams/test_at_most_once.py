@@ -10,15 +10,13 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from meshd.base.waits import REAL_TIME
-from meshd.cluster.directory import Directory
+from meshd.cluster.cluster import Cluster
 from meshd.core import PayloadArrived
 from meshd.daemon.applications import streams
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
 from meshd.daemon.laboratory import Laboratory
 from meshd.host.adapters.timeouts import real_now
 from meshd.network.streams import admission
-from meshd.orbits.geometry import PlanGeometry
 from protocols.errors import MeshError
 from protocols.stream import STREAM, Retry, Segment, StreamMessage, Target
 from protocols.types import NodeId
@@ -62,7 +60,7 @@ class Pair:
             clock=SimpleNamespace(now=real_now, real=real_now),
             driver=SimpleNamespace(post=post, report=lambda note: self.notes.append(note.code)),
             node=SimpleNamespace(
-                router=SimpleNamespace(directory=Directory(NEAR, PlanGeometry()), pace=REAL_TIME),
+                cluster=Cluster(NEAR),
                 membership=SimpleNamespace(verdict=lambda node: None),
             ),
         )

@@ -42,6 +42,6 @@ def test_a_station_keeps_a_report_after_it_has_forgotten_the_satellite() -> None
     world.run_for(5 * SECOND)
     world.kill(satellite)
     world.run_for(NEIGHBOURHOOD_TTL_NS + 6 * MINUTE)
-    assert world.host(satellite).id not in world.node("London").router.directory.members
+    assert world.host(satellite).id not in world.node("London").cluster.directory.members
     assert "disk-filling" in shown(world, "London", satellite)
     assert world.node("London").health.name_of(world.host(satellite).id) == satellite

@@ -115,7 +115,7 @@ class TableMesh:
         node = self.node(name)
         others = [self.id_of(other) for other in row.nodes if other != name]
         has_links = all(node.neighbours.ready_link(other) is not None for other in others)
-        return has_links and len(node.router.directory.members) == len(row.nodes)
+        return has_links and len(node.router.cluster.directory.members) == len(row.nodes)
 
 
 def _timeless(text: str) -> str:

@@ -75,7 +75,7 @@ async def request_to_the_service_of_another_user(mesh):
 async def request_to_the_service_of_another_operator(mesh):
     done(await start(mesh))
     (far,) = (name for name in "bcd" if not mesh.node(name).guarded.view())
-    members = mesh.node(far).router.directory.members
+    members = mesh.node(far).cluster.directory.members
     await mesh.until(lambda: may_know_service(members[mesh.id_of("a")].presence.features, "x"))
     mesh.patch(Ownership, "owner", lambda _, node, *__: str(node == mesh.id_of(far)))
     return await ask(mesh, at=far)
@@ -148,7 +148,7 @@ async def call(mesh, verb, at="a", **keys):
 async def start_without_guardians(mesh):
     """Start a service at a, and wait until b has heard of it."""
     done(await start(mesh, guardians=1))
-    members = mesh.node("b").router.directory.members
+    members = mesh.node("b").cluster.directory.members
     await mesh.until(lambda: may_know_service(members[mesh.id_of("a")].presence.features, "x@"))
     return mesh.node("a").services.view()[0]
 

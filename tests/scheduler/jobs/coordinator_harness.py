@@ -7,6 +7,7 @@ from random import Random
 import msgspec
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     Effect,
     JobSubmitted,
@@ -57,14 +58,14 @@ class CoordinatorHarness:
         plan = plan_from_contacts(
             ("satellite",) * 4, star, lambda a, b, at: max(a, b) * 10 * MILLISECOND
         )
-        self.router = PlanRouter(A)
+        self.router = PlanRouter(Cluster(A))
         self.router.handle(PlanLoaded(plan), T0)
         for site, node in enumerate(NODES):
             self.router.handle(
                 StatementAccepted(node, Presence(node, f"n{site}", (), features=NODE_FEATURES), T0),
                 T0,
             )
-        self.loads = LoadTable(A, self.router)
+        self.loads = LoadTable(A, self.router, self.router.cluster)
         self.publish_beacons(T0)
         self.coordinator = lone_coordinator(self.router, self.loads, Random(1))
 
@@ -106,8 +107,8 @@ class LoneReplicator(JobReplicator):
 
 def lone_coordinator(router: Router, loads: LoadTable, rng: Random) -> JobCoordinator:
     """Return a coordinator whose jobs are not replicated."""
-    me = router.directory.me
-    context = new_context(router)
+    me = router.cluster.directory.me
+    context = new_context(router, router.cluster)
     trust = open_trust(me)
     return JobCoordinator(
         context,

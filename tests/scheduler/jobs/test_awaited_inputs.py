@@ -28,7 +28,7 @@ def with_picture_on_c(*links: str) -> World:
 
 
 def diagnosis(world: World, job: JobId) -> str:
-    return diagnose_inputs(world.job(job), world.node("a").router.directory)
+    return diagnose_inputs(world.job(job), world.node("a").cluster.directory)
 
 
 @pytest.mark.parametrize(("gathers", "returns"), [(False, False), (True, False), (True, True)])

@@ -156,8 +156,8 @@ def test_a_follower_that_cannot_be_replaced_gets_no_appends_until_it_returns(sen
 
 @pytest.mark.long
 def test_idle_groups_stay_quiet_across_a_gap(sent, monkeypatch):
-    def anyone(router, loads, me, taken, ends_at, now):
-        return [node for node in sorted(router.directory.members) if node not in (me, *taken)]
+    def anyone(router, cluster, loads, me, taken, ends_at, now):
+        return [node for node in sorted(cluster.directory.members) if node not in (me, *taken)]
 
     monkeypatch.setattr(replicator, "choose_replicas", anyone)
     monkeypatch.setattr(guardian_needs, "stays_in_contact", lambda *_: True)

@@ -92,8 +92,8 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[Instant, str, str]]:
         messages.append((now, node, type(message).__name__))
         return send(self, node, message, now)
 
-    def anyone(router, loads, me, taken, ends_at, now):
-        return [node for node in sorted(router.directory.members) if node not in (me, *taken)]
+    def anyone(router, cluster, loads, me, taken, ends_at, now):
+        return [node for node in sorted(cluster.directory.members) if node not in (me, *taken)]
 
     monkeypatch.setattr(JobReplicator, "_send", record)
     monkeypatch.setattr(replicator, "choose_replicas", anyone)

@@ -205,6 +205,12 @@ def test_a_station_is_the_last_choice_as_a_replica_and_a_node_with_a_long_gap_is
     world.run_for(30 * SECOND)
     node = world.node("p-1-1")
     replicas = choose_replicas(
-        node.router, node.scheduler.loads, world.host("p-1-1").id, (), hour, world.now
+        node.router,
+        node.router.cluster,
+        node.scheduler.loads,
+        world.host("p-1-1").id,
+        (),
+        hour,
+        world.now,
     )
     assert [world.name_of(node_id) for node_id in replicas] == ["p-2-1", "p-1-2", "Lagos"]

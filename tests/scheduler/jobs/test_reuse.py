@@ -244,7 +244,7 @@ def test_forgotten_makers_in_a_lattice_are_looked_up_and_only_a_dead_ones_shard_
     world.run_for(17 * MINUTE)
     makers = [row.holder for row in world.job(first).rows]
     assert set(map(world.name_of, makers)) == {alive, dead}
-    assert not any(maker in world.node(near).router.directory.members for maker in makers)
+    assert not any(maker in world.node(near).cluster.directory.members for maker in makers)
     world.kill(dead)
     second = submit_job(world, submit, lineage=Lineage(0, earlier=first))
     world.run_for(90 * SECOND)

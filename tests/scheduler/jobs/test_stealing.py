@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import LinkReady, StatementAccepted
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.coordinator.setback_table import Cause, Setback
@@ -47,13 +48,13 @@ pytestmark = pytest.mark.usefixtures("no_probes")
 
 def stealing_with_queue(wait_ns: int, slots: int = 1) -> WorkStealing:
     """Return the work stealing of a node whose neighbour reports a queue wait of `wait_ns`."""
-    router = PlanRouter(ME)
+    router = PlanRouter(Cluster(ME))
     router.handle(LinkReady(LinkId(1), NEAR, False, 5 * MILLISECOND), T0)
     for node in (ME, NEAR):
         router.handle(
             StatementAccepted(node, Presence(node, "", (), features=NODE_FEATURES), T0), T0
         )
-    loads = LoadTable(ME, router)
+    loads = LoadTable(ME, router, router.cluster)
     loads.on_beacon(NEAR, Beacon(1, 1, 9, wait_ns, 1.0, ("onnx", "command")), T0)
     return WorkStealing(ME, loads, make_runner(slots))
 

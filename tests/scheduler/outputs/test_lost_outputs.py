@@ -173,7 +173,7 @@ def test_a_job_awaits_a_maker_that_takes_long_to_restart_and_then_asks_it(fault,
     world, job = started(on="bc", shards=6)
     getattr(world, fault)("b")
     world.run_for(7 * MINUTE)
-    reason = diagnose_outputs(world.job(job), world.node("a").router.directory)
+    reason = diagnose_outputs(world.job(job), world.node("a").cluster.directory)
     assert not world.job(job).row.ended_at and "are on b, which" in reason
     world.restart("b")
     world.run_for(2 * MINUTE)

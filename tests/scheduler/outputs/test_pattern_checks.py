@@ -191,7 +191,7 @@ def test_removed_outputs_are_not_called_lost_after_polls_have_ended(world, monke
     for _ in range(restarts):
         reboot(world, "a")
     world.run_for(60 * SECOND)
-    assert home.node.router.directory.is_gone(world.host("b").id)
+    assert home.node.cluster.directory.is_gone(world.host("b").id)
     lists = known_files(home.node, home.id, world.now)
     evidence = job_evidence(home.node, job, lists, world.now)
     found = OutputSurvey.from_lists(lists).outputs_of(evidence, home.blobs.get)

@@ -249,7 +249,7 @@ def without_the_holder() -> World:
     publish(world, "c", "picture", PICTURE)
     world.run_for(SECOND)
     world.kill("c")
-    while not world.node("a").router.directory.is_gone(world.host("c").id):
+    while not world.node("a").cluster.directory.is_gone(world.host("c").id):
         world.run_for(SECOND)
     return world
 
@@ -288,7 +288,7 @@ def test_a_coordinator_that_is_cut_off_does_not_take_the_holder_for_lost():
     world.run_for(SECOND)
     world.partition(["a"])
     world.run_for(MINUTE)
-    assert world.node("a").router.directory.is_gone(world.host("c").id)
+    assert world.node("a").cluster.directory.is_gone(world.host("c").id)
     job = submit_held(world, "a", "c", deadline_s=3_600)
     world.run_for(8 * MINUTE)
     world.heal()

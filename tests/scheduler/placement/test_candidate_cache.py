@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
@@ -92,9 +93,9 @@ def test_farther_nodes_are_considered_where_all_nearer_ones_are_busy(
     plan = plan_from_contacts(
         ("satellite",) * len(names), star, lambda a, b, at: max(a, b) * MILLISECOND
     )
-    router = PlanRouter(names[0])
+    router = PlanRouter(Cluster(names[0]))
     router.handle(PlanLoaded(plan), T0)
-    loads = LoadTable(names[0], router, (KIND,))
+    loads = LoadTable(names[0], router, router.cluster, (KIND,))
     for site, node in enumerate(names):
         router.handle(
             StatementAccepted(node, Presence(node, f"n{site}", (), features=NODE_FEATURES), T0), T0

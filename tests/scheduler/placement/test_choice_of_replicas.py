@@ -45,7 +45,8 @@ def full_ranking(
         for node, (beacon, _) in loads.view(now).items()
         if node not in taken and node != me and beacon.kinds
         if node in delays and not STEADY.is_gap(delays[node])
-        if node not in router.directory.suspects and not router.directory.is_too_old(node)
+        if node not in router.cluster.directory.suspects
+        and not router.cluster.directory.is_too_old(node)
         if rates.slowest_bps(node, now) >= REPLICA_RATE_MIN_BPS
     ]
     later = [router.peek_delays_from(me, at) for at in replicas._sample_times(router, ends_at, now)]
@@ -54,12 +55,12 @@ def full_ranking(
         if any(node not in table or STEADY.is_gap(table[node]) for table in later):
             continue
         worst_ns = max(delays[node], *(table[node] for table in later))
-        is_ground = router.geometry.is_ground(router.directory.site(node))
+        is_ground = router.cluster.geometry.is_ground(router.cluster.directory.site(node))
         ranked.append((worst_ns // RANK_STEP_NS, is_ground, delays[node], node))
-    in_plane = Counter(plane_of(router, node) for node in (me, *taken))
+    in_plane = Counter(plane_of(router.cluster, node) for node in (me, *taken))
     spread = []
     for gap, is_ground, trip_ns, node in sorted(ranked):
-        plane = plane_of(router, node)
+        plane = plane_of(router.cluster, node)
         spread.append((gap, is_ground, in_plane[plane], trip_ns, node))
         in_plane[plane] += 1
     return [node for *_, node in sorted(spread)]
@@ -75,7 +76,7 @@ def compare_rankings(world: World, names: list[str], rng: random.Random) -> set[
         ends_at = world.now + rng.choice((0, 9 * SECOND, MINUTE, HOUR))
         query = (node.router, node.scheduler.loads, node.config.node, taken, ends_at, world.now)
         expected = full_ranking(*query)
-        assert list(choose_replicas(*query)) == expected
+        assert list(choose_replicas(node.router, node.cluster, *query[1:])) == expected
         included.update(expected)
     return included
 

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for
 from meshd.orbits.contacts.coverage import region_centre
@@ -47,7 +48,7 @@ def plan() -> ContactPlan:
 
 def router_of(plan: ContactPlan) -> Router:
     """Return a router with a node at every site. Odd sites have operator TWO and a GPU."""
-    router = PlanRouter(NodeId("n0"))
+    router = PlanRouter(Cluster(NodeId("n0")))
     router.handle(PlanLoaded(plan), NOON)
     for site, name in enumerate(plan.names):
         node = NodeId(f"n{site}")
@@ -80,7 +81,7 @@ def all_candidates(plan: ContactPlan) -> list[Candidate]:
 
 def allowed(plan: ContactPlan, request: PlacementRequest, now: int = NOON) -> set[int]:
     candidates = all_candidates(plan)
-    refused = PlacementConstraints(router_of(plan)).reasons(request, candidates, now)
+    refused = PlacementConstraints(router_of(plan).cluster).reasons(request, candidates, now)
     assert all(refused.values())
     return {site for site in range(plan.n_sites) if NodeId(f"n{site}") not in refused}
 
@@ -147,7 +148,7 @@ def test_the_heaviest_shard_must_stay_in_sunlight_too(plan: ContactPlan) -> None
 
 def test_a_reason_states_when_a_satellite_enters_and_leaves_the_region(plan: ContactPlan) -> None:
     candidates = all_candidates(plan)
-    conditions = PlacementConstraints(router_of(plan))
+    conditions = PlacementConstraints(router_of(plan).cluster)
     request = request_for(PlacementSpec(region=LONDON), estimate_s=900.0)
     reasons = set(conditions.reasons(request, candidates, NOON).values())
     assert "it is not over the region" in reasons
@@ -157,7 +158,7 @@ def test_a_reason_states_when_a_satellite_enters_and_leaves_the_region(plan: Con
 
 def test_without_orbits_no_node_is_over_a_region() -> None:
     plan = plan_from_contacts(("satellite",) * 2, [(0, 1, NOON, NOON + MINUTE)], 5)
-    reasons = PlacementConstraints(router_of(plan)).reasons(
+    reasons = PlacementConstraints(router_of(plan).cluster).reasons(
         request_for(PlacementSpec(sunlit=True)), all_candidates(plan), NOON
     )
     assert list(reasons.values()) == ["its position is unknown: no orbits are loaded"] * 2
@@ -171,7 +172,7 @@ def test_spread_shards_use_as_many_groups_as_there_are(
     """Iridium has six planes, and London is a group of its own."""
     request = request_for(PlacementSpec(spread=spread), shards)  # type: ignore[arg-type]
     placed: dict[int, NodeId] = {}
-    for group, candidates in PlacementConstraints(router_of(plan)).eligible_groups(
+    for group, candidates in PlacementConstraints(router_of(plan).cluster).eligible_groups(
         request, all_candidates(plan), NOON
     ):
         places = from_beacons(table := table_of(candidates), len(group))
@@ -192,7 +193,7 @@ def test_a_shard_placed_again_avoids_the_planes_of_the_others(plan: ContactPlan)
     next_request = PlacementRequest(
         request.job, request.spec, request.work, (4,), ONE, {}, occupied
     )
-    ((shards, candidates),) = PlacementConstraints(router_of(plan)).eligible_groups(
+    ((shards, candidates),) = PlacementConstraints(router_of(plan).cluster).eligible_groups(
         next_request, all_candidates(plan), NOON
     )
     assert shards == (4,)
@@ -201,7 +202,7 @@ def test_a_shard_placed_again_avoids_the_planes_of_the_others(plan: ContactPlan)
     next_request = PlacementRequest(
         request.job, request.spec, request.work, (4,), ONE, declined, occupied
     )
-    ((_, others),) = PlacementConstraints(router_of(plan)).eligible_groups(
+    ((_, others),) = PlacementConstraints(router_of(plan).cluster).eligible_groups(
         next_request, all_candidates(plan), NOON
     )
     assert not {candidate.node for candidate in others} & set(declined[4])

@@ -102,7 +102,7 @@ def test_a_dead_node_is_suspected_and_its_beacon_expires() -> None:
     world = busy_line()
     world.kill("c")
     world.run_for(20 * SECOND)
-    assert world.hosts["c"].id in world.node("a").router.directory.suspects
+    assert world.hosts["c"].id in world.node("a").cluster.directory.suspects
     assert seen_after(world, 65)[0] == 0
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.plan_router import PlanRouter
@@ -22,9 +23,9 @@ def line(waits_s, members=101):
     """Return the load table at the end of a line, with the waits that nodes have reported."""
     links = [(site, site + 1, T0, T0 + HOUR) for site in range(members - 1)]
     plan = plan_from_contacts(("satellite",) * members, links, lambda a, b, at: MILLISECOND)
-    router = PlanRouter(NAMES[0])
+    router = PlanRouter(Cluster(NAMES[0]))
     router.handle(PlanLoaded(plan), T0)
-    loads = LoadTable(NAMES[0], router, IDLE.kinds)
+    loads = LoadTable(NAMES[0], router, router.cluster, IDLE.kinds)
     for node in NAMES[:members]:
         router.handle(
             StatementAccepted(node, Presence(node, node, (), features=NODE_FEATURES), T0), T0

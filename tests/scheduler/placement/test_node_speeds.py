@@ -7,6 +7,7 @@ from statistics import median
 
 import pytest
 
+from meshd.cluster.cluster import Cluster
 from meshd.host.config import load_config
 from meshd.routing.plan_router import PlanRouter
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
@@ -80,7 +81,7 @@ def test_the_fit_bounds_its_nodes_and_its_factors(monkeypatch):
 
 @pytest.mark.parametrize(("power", "wait_s"), [(None, 2), (AMPLE_POWER, 8)])
 def test_a_fast_node_is_free_sooner_than_it_bids_unless_it_may_wait_for_power(power, wait_s):
-    loads = LoadTable("a", PlanRouter("a"))
+    loads = LoadTable("a", PlanRouter(Cluster("a")), Cluster("a"))
     loads.on_beacon("c", Beacon(1, 0, 0, 0, 1.0, ("onnx",), power), 0)
     run_jobs(loads.speeds, {"a": 1, "b": 1, "c": 4}, range(3))
     bid = loads.corrected("c", Bid(1, "ok", (8 * SECOND,), 1.0), 0)

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from meshd.apps.executor.pool import room_for
+from meshd.cluster.cluster import Cluster
 from meshd.core import StatementAccepted
 from meshd.node.node import NodeConfig
 from meshd.routing.plan_router import PlanRouter
@@ -29,7 +30,7 @@ NODES = {
 
 
 def router_of() -> PlanRouter:
-    router = PlanRouter(NodeId("me"))
+    router = PlanRouter(Cluster(NodeId("me")))
     for name, work in NODES.items():
         presence = NodeConfig(NodeId(name), name, work=work).presence(())
         router.handle(StatementAccepted(NodeId(name), presence, 0), 0)
@@ -39,7 +40,7 @@ def router_of() -> PlanRouter:
 def reasons_for(router: PlanRouter, limits: Limits, **keys: Any) -> dict[NodeId, str]:
     spec = JobSpec("job", "onnx", (ShardSpec(),), limits=limits, **keys)
     workers = [NodeId(name) for name, work in NODES.items() if work.slots]
-    return PlacementConstraints(router).permanent_reasons(spec, workers)
+    return PlacementConstraints(router.cluster).permanent_reasons(spec, workers)
 
 
 @pytest.mark.parametrize(
@@ -72,7 +73,7 @@ def test_the_loss_of_the_only_large_node_opens_the_smaller_ones() -> None:
     router = router_of()
     named = PlacementSpec(nodes=(NodeId("small"), NodeId("large")))
     assert "small" in reasons_for(router, Limits(memory_mb=1_000), placement=named)
-    router.directory.verdicts[NodeId("large")] = "gone"
+    router.cluster.directory.verdicts[NodeId("large")] = "gone"
     assert "small" not in reasons_for(router, Limits(memory_mb=1_000), placement=named)
 
 
@@ -86,8 +87,12 @@ def test_a_reason_gives_both_sizes() -> None:
 
 def test_only_a_node_with_a_size_advertises_one() -> None:
     router = router_of()
-    assert [memory_of(router, NodeId(name)) for name in ("set", "unknown", "far")] == [256, 0, 0]
-    assert router.directory.members[NodeId("unknown")].presence.features == NODE_FEATURES
+    assert [memory_of(router.cluster, NodeId(name)) for name in ("set", "unknown", "far")] == [
+        256,
+        0,
+        0,
+    ]
+    assert router.cluster.directory.members[NodeId("unknown")].presence.features == NODE_FEATURES
     assert memory_in(("memory.", "memory.-1", "memory.set.x", "memory.0", "7")) == NodeMemory()
 
 

@@ -55,7 +55,7 @@ def test_a_job_for_an_old_node_waits_for_its_upgrade_and_says_so():
     router = world.node("a").router
     loads = world.node("a").scheduler.loads
     assert loads.assess(old, loads._delays_for(spec.kind, old, world.now), world.now) == TOO_OLD
-    assert PlacementConstraints(router).permanent_reasons(spec, [old]) == {old: TOO_OLD}
+    assert PlacementConstraints(router.cluster).permanent_reasons(spec, [old]) == {old: TOO_OLD}
     restart_with(world, "b", NODE_FEATURES)
     world.run_for(20 * SECOND)
     assert world.job(job).row.status == "completed"
@@ -63,7 +63,7 @@ def test_a_job_for_an_old_node_waits_for_its_upgrade_and_says_so():
 
 def test_a_node_whose_presence_is_unknown_is_not_too_old():
     world = full_mesh("ab")
-    constraints = PlacementConstraints(world.node("a").router)
+    constraints = PlacementConstraints(world.node("a").cluster)
     assert constraints.permanent_reasons(spec_of(world, "a"), ["unknown"]) == {}
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.network.context import new_context
 from meshd.orbits.contacts.plan import plan_from_contacts
@@ -48,13 +49,13 @@ def transfer_costs(light_ns: int = MILLISECOND) -> TransferCosts:
     pairs = ((0, 1), (1, 2), (0, 3))
     contacts = [(a, b, T0, T0 + 10 * MINUTE) for a, b in pairs]
     plan = plan_from_contacts(["satellite"] * 4, contacts, light_ns)
-    router = PlanRouter(ME)
+    router = PlanRouter(Cluster(ME))
     router.handle(PlanLoaded(plan), T0)
     for node, site in zip((ME, LEFT, BEYOND, RIGHT), plan.names, strict=True):
         router.handle(
             StatementAccepted(node, Presence(node, site, (), features=NODE_FEATURES), T0), T0
         )
-    return TransferCosts(new_context(router))
+    return TransferCosts(new_context(router, router.cluster))
 
 
 def place_shards(costs: TransferCosts, shards: int) -> list[NodeId]:
@@ -93,7 +94,9 @@ def test_earlier_inputs_occupy_their_link_until_they_are_sent() -> None:
 
 def test_the_expected_initial_window_follows_the_smallest_budget_of_a_route() -> None:
     costs = transfer_costs(30 * MILLISECOND)
-    costs.router.directory.budgets |= dict.fromkeys((ME, RIGHT, BEYOND), TransferBudget(2048))
+    costs.router.cluster.directory.budgets |= dict.fromkeys(
+        (ME, RIGHT, BEYOND), TransferBudget(2048)
+    )
     for node in (LEFT, BEYOND, RIGHT):
         table = table_of([Candidate(node, 1, 0, 1.0, 1, 1)])
         routes = costs.fetch_schedule(table, [], {}, T0).reach(ME)

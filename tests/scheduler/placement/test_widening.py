@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.network.context import new_context
 from meshd.orbits.contacts import plan_from_contacts
@@ -34,17 +35,17 @@ def broker_of_a_busy_star() -> ResourceBroker:
     """Return the broker of a hub whose only idle nodes are beyond its usual candidates."""
     star = [(0, site, T0, T0 + 99 * MINUTE) for site in range(1, len(NAMES))]
     plan = plan_from_contacts(("satellite",) * len(NAMES), star, lambda a, b, at: max(a, b) * 1_000)
-    router = PlanRouter(NAMES[0])
+    router = PlanRouter(Cluster(NAMES[0]))
     router.handle(PlanLoaded(plan), T0)
-    loads = LoadTable(NAMES[0], router, ("onnx",))
+    loads = LoadTable(NAMES[0], router, router.cluster, ("onnx",))
     for site, node in enumerate(NAMES):
         router.handle(
             StatementAccepted(node, Presence(node, f"n{site}", (), features=NODE_FEATURES), T0), T0
         )
         busy = int(site < BUSY)
         loads.on_beacon(node, Beacon(1, busy, 0, busy * MINUTE, 1.0, ("onnx",)), T0)
-    costs = TransferCosts(new_context(router))
-    return ResourceBroker(NAMES[0], loads, PlacementConstraints(router), costs, Random(1))
+    costs = TransferCosts(new_context(router, router.cluster))
+    return ResourceBroker(NAMES[0], loads, PlacementConstraints(router.cluster), costs, Random(1))
 
 
 @pytest.mark.parametrize(

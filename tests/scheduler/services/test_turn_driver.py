@@ -103,7 +103,7 @@ class Bank:
     @property
     def status(self):
         node = self.world.node("a")
-        return status_of(self.service, node.router, node.services.passes, self.world.now)
+        return status_of(self.service, node.router.cluster, node.services.passes, self.world.now)
 
     def send(self, event):
         self.world.inject(self.world.host("a"), event)

@@ -57,7 +57,7 @@ def mesh(isl: str, vacant: Iterable[int] = ()) -> World:
 
 def below(world: World, site: int, radius_km: float) -> PlacementSpec:
     at = np.array([world.now])
-    position = world.node(HOME).router.geometry.positions_km(np.array([site]), at)
+    position = world.node(HOME).cluster.geometry.positions_km(np.array([site]), at)
     longitude, latitude = (float(each[0]) for each in ground_points_deg(position, at))
     return PlacementSpec(region=RegionSpec(latitude, longitude, radius_km=radius_km))
 
@@ -93,7 +93,7 @@ def test_a_shard_runs_in_a_far_region(
 ) -> None:
     world = mesh(isl)
     names = [ring(isl)[1].names[site] for site in sites]
-    known = world.node(HOME).router.directory.members
+    known = world.node(HOME).cluster.directory.members
     assert isl != "lattice" or not any(world.host(name).id in known for name in names)
     job = submit(world, below(world, FAR, radius_km), **keys)
     assert holder_when(world, job, "HELD", seconds=4) in names

@@ -114,7 +114,7 @@ def test_a_shard_of_a_child_is_stolen_only_within_its_region() -> None:
     inside = {world.host(names[site]).id for site in (6, 7, 8)} - {child.shards[0].holder}
 
     def thief(proposed: NodeId) -> NodeId | None:
-        return choose_thief(child, 0, proposed, host.router, coordinator._loads, world.now)
+        return choose_thief(child, 0, proposed, host.router.cluster, coordinator._loads, world.now)
 
     assert all(thief(node) == node for node in inside)
     assert thief(world.host(names[5]).id) in inside

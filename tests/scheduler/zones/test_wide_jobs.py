@@ -77,7 +77,7 @@ def test_a_wide_job_is_split_among_its_operators_nodes_and_shown_to_no_other(mon
     start = Splitter._start
 
     def watch(self, job, split, host, *arguments, **options):
-        shown.add(self._router.directory.site(host))
+        shown.add(self._cluster.directory.site(host))
         return start(self, job, split, host, *arguments, **options)
 
     monkeypatch.setattr(Splitter, "_start", watch)

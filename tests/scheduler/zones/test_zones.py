@@ -65,7 +65,7 @@ def test_summaries_and_every_bitmap_show_who_has_died_and_returned() -> None:
 
 def test_a_small_job_finds_the_only_capacity_beyond_its_neighbourhood() -> None:
     world, names = mesh(ONE_RING, idle={*range(14)} - {7})
-    assert world.host(names[7]).id not in world.node(names[0]).router.directory.members
+    assert world.host(names[7]).id not in world.node(names[0]).cluster.directory.members
     asked = Submit(source=names[0], sink=names[0], shards=2, estimate_s=1.0, gather=True)
     job = submit_job(world, asked)
     run_until(world, lambda: status(world, job) != "running")

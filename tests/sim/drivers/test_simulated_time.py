@@ -156,7 +156,7 @@ def test_a_dead_node_is_gone_a_light_time_later_and_comes_back_on_its_disk() -> 
         await wait(mesh, 15)
         assert neighbours.ready_link(b) is not None
         assert mesh.fleet.daemons["b"].identity.node_id == b
-        assert a in mesh.fleet.daemons["b"].node.router.directory.members
+        assert a in mesh.fleet.daemons["b"].node.cluster.directory.members
         outcomes = {result.packet: result.lost for result in (await mesh.outcome()).packets}
         assert outcomes == {lost: "source-down"}
 

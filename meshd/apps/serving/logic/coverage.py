@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.apps.serving.logic.proximity import Proximity
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import NO_WAIT, TRANSFER
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.routing.router import Router
@@ -80,13 +81,18 @@ class CoverageReader:
     """
 
     def __init__(
-        self, me: NodeId, router: Router, loads: LoadTable, policy: LinkPolicy | None
+        self,
+        me: NodeId,
+        router: Router,
+        cluster: Cluster,
+        loads: LoadTable,
+        policy: LinkPolicy | None,
     ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._loads = loads
-        self.finder = PassFinder(router, policy)
+        self.finder = PassFinder(cluster, policy)
 
     @property
     def reaches_all(self) -> bool:
@@ -95,7 +101,7 @@ class CoverageReader:
 
     def rules(self, constraints: ModelConstraints, places: Sequence[Place]) -> HostRules:
         """Return the rules that apply a model's constraints to the nodes that this reader sees."""
-        return HostRules(constraints, places, self._router, self._loads)
+        return HostRules(constraints, places, self._cluster, self._loads)
 
     def hosts(self, named: Sequence[NodeId]) -> list[NodeId]:
         """Return the nodes that can host a replica, among the `named` ones if there are any."""
@@ -117,7 +123,7 @@ class CoverageReader:
         able = (node for node in delays.nearest() if self.is_able(node) and is_allowed(node))
         near = list(islice(able, NEAREST_MAX))
         near = [
-            node for node in near if router.cluster.directory.satellite(node) is not None
+            node for node in near if self._cluster.directory.satellite(node) is not None
         ] or near
         nodes = [node for node in (*near, *passes) if node in delays]
         passes = {node: spans for node, spans in passes.items() if node in delays}
@@ -126,7 +132,9 @@ class CoverageReader:
     def proximity(self, place: Place, now: Instant) -> Proximity | None:
         """Return the preference for near satellites, or None unless a point has a radius."""
         is_circle = place.has_radius and place.region is not None and not place.region.area
-        return Proximity(self._router, self.finder, place, now) if is_circle else None
+        return (
+            Proximity(self._router, self._cluster, self.finder, place, now) if is_circle else None
+        )
 
     def has_candidates(self, sites: Sequence[int], coverage: PlaceCoverage, count: int) -> bool:
         """Return whether the nodes of at least `count` of some sites can serve a place."""
@@ -145,7 +153,7 @@ class CoverageReader:
         That is so during a predicted pass and just before it, unless the node is suspected.
         """
         router = self._router
-        if node in router.cluster.directory.suspects or not router.awaits_pass(node, now):
+        if node in self._cluster.directory.suspects or not router.awaits_pass(node, now):
             return False
         return not all(router.predicts_gap(node, at) for at in (now, now + TRANSFER.limit_ns))
 
@@ -157,7 +165,7 @@ class CoverageReader:
 
     def is_drained(self, node: NodeId | None) -> bool:
         """Return whether a node has announced that it is drained, or is about to have an outage."""
-        return self._cluster.outages.is_leaving(node) or is_drained(self._router, node)
+        return self._cluster.outages.is_leaving(node) or is_drained(self._cluster, node)
 
     def is_able(self, node: NodeId) -> bool:
         """Return whether a node can host a replica: it is alive and recent, and offers slots."""

@@ -7,7 +7,7 @@ from itertools import islice
 
 import msgspec
 
-from meshd.routing.router import Router
+from meshd.cluster.cluster import Cluster
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import Place
@@ -39,13 +39,13 @@ class HostRules:
         self,
         constraints: ModelConstraints,
         places: Sequence[Place],
-        router: Router,
+        cluster: Cluster,
         loads: LoadTable,
     ) -> None:
         self._constraints = constraints
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._loads = loads
-        self._checks = PlacementConstraints(router)
+        self._checks = PlacementConstraints(cluster)
         is_free = constraints.accelerator == ANY_ACCELERATOR
         accelerator = msgspec.UNSET if is_free else constraints.accelerator
         job = JobSpec(

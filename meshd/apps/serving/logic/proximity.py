@@ -13,6 +13,7 @@ from dataclasses import dataclass
 import numpy as np
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
 from meshd.routing.router import Router
 from meshd.scheduler.placement.succession import PassFinder, Place
@@ -33,6 +34,7 @@ class Proximity:
     """Ranks the satellites inside the radius of one place, as they are predicted at `now`."""
 
     router: Router
+    cluster: Cluster
     finder: PassFinder
     place: Place
     now: Instant
@@ -43,7 +45,7 @@ class Proximity:
         Args:
             stays: The time at which each candidate leaves the radius.
         """
-        site_of = self.router.cluster.directory.satellite
+        site_of = self.cluster.directory.satellite
         by_site = {site: stays[node] for node in stays if (site := site_of(node)) is not None}
         lowest = self._lowest(self._linked(by_site, at), at)
         return {node: until for node, until in stays.items() if site_of(node) in lowest}
@@ -54,7 +56,7 @@ class Proximity:
             return []
         assert self.place.region is not None
         in_view = self.finder.survey(self._view, at)
-        inside = self.router.cluster.geometry.sites_inside([self.place.region], in_view, [at])
+        inside = self.cluster.geometry.sites_inside([self.place.region], in_view, [at])
         passes = self.finder.site_passes(self.place, inside, self.now)
         stays = {site: end for site in passes for begin, end in passes[site] if begin <= at < end}
         stays = self._linked(stays, at)
@@ -84,8 +86,6 @@ class Proximity:
             return []
         enough_ns = STAY_SHARE * (max(stays.values()) - at)
         sites = np.array([site for site, until in stays.items() if until - at >= enough_ns])
-        positions = self.router.cluster.geometry.positions_km(
-            sites, np.full(sites.size, at, np.int64)
-        )
+        positions = self.cluster.geometry.positions_km(sites, np.full(sites.size, at, np.int64))
         altitudes_km = np.linalg.norm(positions, axis=1) - EARTH_MEAN_RADIUS_KM
         return list(sites[altitudes_km <= ALTITUDE_TOLERANCE * altitudes_km.min()].tolist())

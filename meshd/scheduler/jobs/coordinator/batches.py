@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice
 
+from meshd.cluster.cluster import Cluster
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.timing import BATCH_NS
@@ -44,6 +45,7 @@ class ShardBatcher:
     """
 
     router: Router
+    cluster: Cluster
     loads: LoadTable
     constraints: PlacementConstraints
 
@@ -90,7 +92,7 @@ class ShardBatcher:
             job.on_batch(each.node, size)
             room = min(
                 2 * size - job.unfinished[each.node],
-                size if self.router.cluster.directory.knows(each.node) else 1,
+                size if self.cluster.directory.knows(each.node) else 1,
             )
             free = (
                 number
@@ -106,7 +108,7 @@ class ShardBatcher:
         Batches shrink towards the end of the job, so that the remaining shards are spread out.
         """
         limits = job.row.spec.limits
-        memory_mb = memory_of(self.router, candidate.node) if limits.reservation_mb else 0
+        memory_mb = memory_of(self.cluster, candidate.node) if limits.reservation_mb else 0
         at_once = shards_at_once(limits, candidate.slots, memory_mb)
         lasts_ns = at_once * (BATCH_NS + 2 * candidate.to_ns)
         share = len(job.waiting) // (1 + len(job.batch_sizes))

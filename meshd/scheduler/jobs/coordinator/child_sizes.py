@@ -63,7 +63,7 @@ class ChildSizer:
         shards = [job.spec_of(number) for number in job.waiting]
         run_ns = sum(self.broker.expect(spec.work(each), each) for each in shards) // len(shards)
         slots = sum(each.slots for each in self._usable(spec, now)) // _slots_per_shard(spec)
-        start_ns = self.broker.transfer_costs.router.cluster.pace.stretch(SPLIT_COST_NS)
+        start_ns = self.broker.transfer_costs.cluster.pace.stretch(SPLIT_COST_NS)
         moving_ns = start_ns + self._moving_ns(job, near[-1].node, now)
         return is_worth_widening(min(len(shards), CHILD_SHARDS_MAX), slots, run_ns, moving_ns)
 
@@ -74,19 +74,21 @@ class ChildSizer:
         labels or hardware.
         """
         spec = job.row.spec
-        router = self.broker.transfer_costs.router
+        cluster = self.broker.transfer_costs.cluster
         if job.being_placed or job.rows_held() or any(w.limits.checkpoint_s for w in spec.works):
             return True
         anywhere = replace(spec.placement, region=None, sunlit=False)
-        if anywhere.operator == operator_of(router, self.me):  # Every host has this operator.
+        if anywhere.operator == operator_of(
+            self.broker.transfer_costs.cluster, self.me
+        ):  # Every host has this operator.
             anywhere = replace(anywhere, operator="")
         if self.broker.rule or anywhere != PlacementSpec() or spec.accelerator:
             return True
-        site = router.cluster.directory.site(self.me)
+        site = cluster.directory.site(self.me)
         if site is None:
             return True
-        is_station = not router.cluster.geometry.is_satellite(site)
-        return is_station and len(router.cluster.geometry.peers_of(site, now)) < STATION_LINKS_MIN
+        is_station = not cluster.geometry.is_satellite(site)
+        return is_station and len(cluster.geometry.peers_of(site, now)) < STATION_LINKS_MIN
 
     def has_far_capacity(self, job: ActiveJob, now: Instant) -> bool:
         """Return whether the known zones have twice as many free slots as there are nearby."""
@@ -97,7 +99,7 @@ class ChildSizer:
     def capacities(self, job: ActiveJob, hosts: Sequence[NodeId], now: Instant) -> list[int]:
         """Return how many shards each host could start at once, judging a far one by its zone."""
         spec = job.row.spec
-        site_of = self.broker.transfer_costs.router.cluster.directory.site
+        site_of = self.broker.transfer_costs.cluster.directory.site
         tallies = self.zones.tallies(now)
         spare = list(zip(tallies, self._spare(spec, tallies, now), strict=True))
 
@@ -131,7 +133,7 @@ class ChildSizer:
         near = self._neighbourhood(spec, now)
         if not regions_of(spec.placement):
             return near
-        site_of = self.broker.transfer_costs.router.cluster.directory.site
+        site_of = self.broker.transfer_costs.cluster.directory.site
         by_site = {site: each for each in near if (site := site_of(each.node)) is not None}
         inside = self._inside(spec, by_site, now)
         return [each for site, each in by_site.items() if site in inside]
@@ -139,14 +141,17 @@ class ChildSizer:
     def _inside(self, spec: JobSpec, sites: Iterable[int], now: Instant) -> set[int]:
         """Return the sites that are in a job's regions now, and after its longest shard."""
         end = now + max((claimed_ns(spec.work(each), each) for each in spec.shards), default=0)
-        geometry = self.broker.transfer_costs.router.cluster.geometry
+        geometry = self.broker.transfer_costs.cluster.geometry
         return set(geometry.sites_inside(regions_of(spec.placement), list(sites), (now, end)))
 
     def _neighbourhood(self, spec: JobSpec, now: Instant) -> list[Candidate]:
         near = self.loads.candidates(spec.kind, self.me, now, NODES_MAX)
         if operator := spec.placement.operator:
-            router = self.broker.transfer_costs.router
-            return [each for each in near if operator_of(router, each.node) == operator]
+            return [
+                each
+                for each in near
+                if operator_of(self.broker.transfer_costs.cluster, each.node) == operator
+            ]
         return near
 
     def _moving_ns(self, job: ActiveJob, towards: NodeId, now: Instant) -> Duration:

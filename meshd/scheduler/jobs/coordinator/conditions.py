@@ -53,13 +53,18 @@ class Conditions:
         now: Instant,
     ) -> None:
         self._coordinator = coordinator
+        self._cluster = coordinator.broker.transfer_costs.cluster
         self._router = router = coordinator.broker.transfer_costs.router
         self._loads = loads
         self._now = now
-        self._queues = QueueForecast(router, loads, self._leased, own, slots, now)
+        self._queues = QueueForecast(
+            router, coordinator.broker.transfer_costs.cluster, loads, self._leased, own, slots, now
+        )
         self._waits_on = cache(self._queues.waits_on)
         self._passes = cache(
-            lambda sink: PassForecast(Forecast(router.cluster.directory.me, sink, router, now))
+            lambda sink: PassForecast(
+                Forecast(coordinator.broker.transfer_costs.cluster.directory.me, sink, router, now)
+            )
         )
         self._deferred = cache(self._find_deferred)
         self._outage = cache(self._find_outage)
@@ -175,12 +180,12 @@ class Conditions:
 
     def _find_outage(self, name: JobId, stage: int) -> Wait | None:
         """Return the wait for the first node that may run a job's stage after its outage."""
-        outages = self._router.cluster.outages
+        outages = self._cluster.outages
         if not outages.schedules:
             return None
         spec = self._coordinator.store.jobs[name].row.spec
         work = spec.works[stage]
-        refusal_of = PlacementConstraints(self._router).permanent_check(spec, work)
+        refusal_of = PlacementConstraints(self._cluster).permanent_check(spec, work)
         returns = []
         for node in outages.schedules:
             idle = self._loads.idle_beacon(node)

@@ -139,25 +139,28 @@ class JobCoordinator:
         placement: UserFunction | None = None,
     ) -> None:
         router = context.router
+        cluster = context.cluster
         me = self._me = context.me
         self._is_revoked = is_revoked
         self._ownership = ownership
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
-        self.store = JobStore(me, context.steady)
-        rule = OwnPlacement(placement, rng, context.directory.name_of) if placement else None
+        self.store = JobStore(me, context.cluster.steady)
+        rule = (
+            OwnPlacement(placement, rng, context.cluster.directory.name_of) if placement else None
+        )
         self.holds = context.holds
         self._damage = damage
-        self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, zones, rng)
+        self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, cluster, zones, rng)
         self.leases = Leases(context, loads, self.store, replicator, rule, damage, scout, ownership)
         self._grants = self.leases.grants
         self._sink_failover = SinkFailover(context, self.store, self.deliveries, replicator)
-        constraints = PlacementConstraints(router)
+        constraints = PlacementConstraints(cluster)
         costs = TransferCosts(context)
-        self.broker = ResourceBroker(me, loads, constraints, costs, rng, context.pace, rule)
+        self.broker = ResourceBroker(me, loads, constraints, costs, rng, context.cluster.pace, rule)
         voters = LastVoters(loads, constraints)
-        batcher = None if rule else ShardBatcher(router, loads, constraints)
+        batcher = None if rule else ShardBatcher(router, cluster, loads, constraints)
         self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
         self.queue = waits.queue
         self._dispatcher = ShardDispatcher(
@@ -170,7 +173,7 @@ class JobCoordinator:
         self._blobs = JobBlobs(me, self.holds, replicator, self.leases.checkpoints)
         self.sizer = None if zones is None else ChildSizer(me, loads, self.broker, zones)
         self._splitter = self.sizer and Splitter(
-            me, router, self.store, self.leases, replicator, self.sizer, scout, rng
+            me, cluster, self.store, self.leases, replicator, self.sizer, scout, rng
         )
         """The part that runs jobs in child jobs, or None outside a lattice."""
 
@@ -471,8 +474,9 @@ class JobCoordinator:
             or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
         ):
             return []
-        router = self.broker.transfer_costs.router
-        node = choose_thief(job, number, proposal.node, router, self._loads, now)
+        node = choose_thief(
+            job, number, proposal.node, self.broker.transfer_costs.cluster, self._loads, now
+        )
         if node is None:
             return []
         work = job.row.spec.work(job.spec_of(number))

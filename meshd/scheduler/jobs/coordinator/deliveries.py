@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect, FilesWanted, ReportJob
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import stages
@@ -46,19 +47,20 @@ class Deliveries:
     def __init__(
         self,
         router: Router,
+        cluster: Cluster,
         loads: LoadTable,
         store: JobStore,
         grants: LeaseGrants,
         checkpoints: Checkpoints,
     ) -> None:
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._loads = loads
         self._store = store
         self._grants = grants
         self._checkpoints = checkpoints
-        self._me = me = router.cluster.directory.me
-        lifetime_ns = router.cluster.pace.stretch(MESSAGE_LIFETIME_NS)
+        self._me = me = cluster.directory.me
+        lifetime_ns = cluster.pace.stretch(MESSAGE_LIFETIME_NS)
         self._files: Messenger[FileMessage] = Messenger(
             me, PacketLabel.PUBLISH_REQUESTS, FILE_PORT, FILE, lifetime_ns
         )

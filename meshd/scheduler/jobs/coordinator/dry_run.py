@@ -77,6 +77,7 @@ class DryRun:
     ) -> None:
         self._broker = _broker_with_sizes(broker, spec, sizes)
         self._context = broker.transfer_costs.context
+        self._cluster = self._context.cluster
         self._router = self._context.router
         self._me = self._context.me
         self._spec = spec
@@ -172,7 +173,7 @@ class DryRun:
         Copies of one shard are placed in successive rounds, so that each gets a different node.
         """
         away = {candidate.node for candidate in able if candidate.is_away}
-        constraints = PlacementConstraints(self._router)
+        constraints = PlacementConstraints(self._cluster)
         index_of = {node: index for index, node in enumerate(table.nodes)}
         last_ns = 0
         while rows:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
@@ -70,10 +71,10 @@ class LeaseDeadlines:
     Results are cached for the current instant, because one message may renew a thousand leases.
     """
 
-    def __init__(self, me: NodeId, router: Router, loads: LoadTable) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, loads: LoadTable) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._loads = loads
         self._known: tuple[Instant, dict[tuple[NodeId, Duration], Instant]] = (0, {})
         self._rates = RouteRates(me, router)

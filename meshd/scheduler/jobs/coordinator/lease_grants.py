@@ -101,15 +101,16 @@ class LeaseGrants:
         self._context = context
         self._rule = rule
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._loads = loads
         self._store = store
         self._replicator = replicator
-        self._constraints = PlacementConstraints(router)
-        self._deadlines = LeaseDeadlines(me, router, loads)
+        self._constraints = PlacementConstraints(context.cluster)
+        self._deadlines = LeaseDeadlines(me, router, context.cluster, loads)
         self.resting = RestingLeases(loads.gaps, store, self._set_timer)
         self._checkpoints = checkpoints
-        self.messenger = JobMessenger(me, PacketLabel.LEASES, context.pace)
+        self.messenger = JobMessenger(me, PacketLabel.LEASES, context.cluster.pace)
         self._held_inputs = held_inputs
         self._leaders = replicator.possible_leaders
         self._redirected: tuple[Instant, NodeId, JobId] | None = None
@@ -189,7 +190,7 @@ class LeaseGrants:
         former = job.claims.former[shard].get(node)
         if former is None or not former.is_awaited or self._loads.gaps.arrival(node, now):
             return False
-        if shard not in job.gangs and self._router.cluster.directory.knows(node):
+        if shard not in job.gangs and self._cluster.directory.knows(node):
             return False
         job.claims.former[shard][node] = former._replace(is_awaited=False)
         due_at = now + self._claim_window_ns(job, shard)
@@ -245,7 +246,7 @@ class LeaseGrants:
         self, job: ActiveJob, shard: int, node: NodeId, lot: Lot, lease_ns: Duration, now: Instant
     ) -> Offer:
         """Build the offer of a shard that has just been leased to `node`."""
-        features = advertised_by(self._router, node)
+        features = advertised_by(self._cluster, node)
         name = offers.published_name(job, shard)
         offer = replace(
             offers.offer_of(job, shard, self._me, lease_ns, self._leaders(job.name), now),
@@ -255,12 +256,10 @@ class LeaseGrants:
             is_turn=job.name in self._store.service_turns or None,
             quiet_presence=job.watches[shard].quiet_presence,
         )
-        if self._router.cluster.geometry.is_lattice and (
-            regions := regions_of(job.row.spec.placement)
-        ):
+        if self._cluster.geometry.is_lattice and (regions := regions_of(job.row.spec.placement)):
             # The holder discards the shard before it leaves, however late the shard has started.
-            site = self._router.cluster.directory.site(node)
-            leaves_at = self._router.cluster.geometry.stays_until(site, regions, now, job.deadline)
+            site = self._cluster.directory.site(node)
+            leaves_at = self._cluster.geometry.stays_until(site, regions, now, job.deadline)
             offer = replace(offer, ends_at=leaves_at)
         if holder := job.spec_of(shard).held_by:
             held = replace(offer.inputs[0], node=self._held_inputs.source(job, shard) or holder)
@@ -294,7 +293,7 @@ class LeaseGrants:
         if not leaders or job.split is not None:
             return []
         holders = dict.fromkeys(row.holder for _, row in job.rows_held() if row.holder)
-        known = filter(self._router.cluster.directory.knows, holders)
+        known = filter(self._cluster.directory.knows, holders)
         return [self.messenger.send(node, NewGuardians(job.name, leaders), now) for node in known]
 
     def hand_over(self, job: ActiveJob, now: Instant) -> list[Effect]:
@@ -319,7 +318,7 @@ class LeaseGrants:
         """
         if is_task(job.name):
             return TASK_LEASE_NS
-        is_long = self._router.cluster.local_health.is_overloaded or self._is_long(job, shard)
+        is_long = self._cluster.local_health.is_overloaded or self._is_long(job, shard)
         return LONG_LEASE_NS if is_long else lease_length_ns(lot.work_ns)
 
     def _is_long(self, job: ActiveJob, shard: int) -> bool:
@@ -347,7 +346,7 @@ class LeaseGrants:
         lease_ns = max(LEASE_NS, watch.lease_ns) if row.phase is Phase.FINISHED else watch.lease_ns
         if watch.resting_presence is not None:
             lease_ns = self.resting.lease_ns(row.holder, watch.resting_presence)
-        if watch.overdue_count and self._router.cluster.pace.stretch(lease_ns) < OVERDUE_NS:
+        if watch.overdue_count and self._cluster.pace.stretch(lease_ns) < OVERDUE_NS:
             lease_ns = OVERDUE_NS
         due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
         if row.holder == self._me and row.phase is Phase.FINISHED:  # It renews at the next pass.
@@ -356,7 +355,7 @@ class LeaseGrants:
         is_quiet = watch.quiet_presence is not None and row.phase is Phase.HELD
         if (
             is_quiet
-            and self._router.cluster.directory.presence_at(row.holder) == watch.quiet_presence
+            and self._cluster.directory.presence_at(row.holder) == watch.quiet_presence
             and due_at < review_at
         ):
             review_at = self._deadlines.quiet_review_at(now)
@@ -388,7 +387,7 @@ class LeaseGrants:
     def _claim_window_ns(self, job: ActiveJob, shard: int) -> Duration:
         """Return a time within which any node that holds a shard renews its lease."""
         window_ns = LONG_LEASE_NS // 2 if self._is_long(job, shard) else CLAIM_WINDOW_NS
-        return self._router.cluster.pace.stretch(window_ns)
+        return self._cluster.pace.stretch(window_ns)
 
     def review_absent(self, job: ActiveJob, now: Instant) -> None:
         """Hold back the shards whose holders from before a restart are behind a gap or a thin link.
@@ -588,9 +587,7 @@ class LeaseGrants:
         """Record a setback, and blame an outage of the holder if one came since it last renewed."""
         holder = job.shards[shard].holder
         assert holder is not None
-        stops_at = self._router.cluster.outages.work_ends_at(
-            holder, job.watches[shard].renewed_at or now
-        )
+        stops_at = self._cluster.outages.work_ends_at(holder, job.watches[shard].renewed_at or now)
         is_planned = stops_at is not None and stops_at <= now
         job.set_back(shard, Setback(cause, holder, OUTAGE if is_planned else code, now))
 
@@ -627,7 +624,7 @@ class LeaseGrants:
         self, job: ActiveJob, shard: int, holder: NodeId, epoch: int, now: Instant
     ) -> list[Effect]:
         """Have a former holder drop a shard that still waits, unless it needs work for a gap."""
-        keeps_runs = self._router.cluster.directory.knows(holder)
+        keeps_runs = self._cluster.directory.knows(holder)
         if not keeps_runs or self._deadlines.is_intermittent(holder, now):
             return []
         return [self.messenger.send(holder, Release(job.name, shard, epoch, UNLESS_BEGUN), now)]
@@ -668,7 +665,7 @@ class LeaseGrants:
                 effects += self._end_lease(job, shard, row.holder, "delivered", now)
                 by_holder.setdefault(row.holder, []).append((shard, row.epoch))
         for holder, leases in by_holder.items():
-            is_known = self._router.cluster.directory.knows(holder)
+            is_known = self._cluster.directory.knows(holder)
             size = BATCH_SHARDS_MAX if is_known else 1
             for at in range(0, len(leases), size):
                 first, *more = leases[at : at + size]
@@ -709,7 +706,7 @@ class LeaseGrants:
         for shard in gang:
             waits = job.shards[shard].phase is Phase.HELD and job.watches[shard].awaiting_input
             if waits and stages.may_begin(job, shard):
-                if stages.crosses_ground_link(job, shard, self._router.cluster.directory):
+                if stages.crosses_ground_link(job, shard, self._cluster.directory):
                     effects += self.reclaim(job, shard, "moved", now)
                     continue
                 job.watches[shard].on_fed()
@@ -733,7 +730,7 @@ class LeaseGrants:
         waits = job.watches[shard].awaiting_input
         assert row.holder is not None
         if waits:
-            features = advertised_by(self._router, row.holder)
+            features = advertised_by(self._cluster, row.holder)
             waits_ns = offers.decodable_ns(stages.wait_ns(job, shard, now), features)
             ready = InputsReady(job.name, shard, row.epoch, (), waits_ns)
         else:

@@ -70,12 +70,14 @@ class Leases:
         self._store = store
         self.held_inputs = inputs = HeldInputs(context)
         self.checkpoints = checkpoints = Checkpoints(
-            context.me, store, replicator, context.holds, context.pace
+            context.me, store, replicator, context.holds, context.cluster.pace
         )
         self.grants = LeaseGrants(context, loads, store, replicator, rule, checkpoints, inputs)
-        self.deliveries = Deliveries(context.router, loads, store, self.grants, checkpoints)
+        self.deliveries = Deliveries(
+            context.router, context.cluster, loads, store, self.grants, checkpoints
+        )
         self.reuse = Reuse(
-            context.router, loads.gaps, store, replicator, self.grants, scout, ownership
+            context.cluster, loads.gaps, store, replicator, self.grants, scout, ownership
         )
         self.setbacks = Setbacks(
             context, store, replicator, self.grants, checkpoints, inputs, damage

@@ -33,10 +33,10 @@ class Pairs:
     """Finds the pairs of nodes of other operators, on a job's coordinator."""
 
     def __init__(self, context: NodeContext) -> None:
-        self._router = context.router
-        self._directory = context.directory
+        self._cluster = context.cluster
+        self._directory = context.cluster.directory
         self._absences = context.absences
-        self._constraints = PlacementConstraints(context.router)
+        self._constraints = PlacementConstraints(context.cluster)
 
     def prospect(
         self, job: ActiveJob, number: int, maker: NodeId, now: Instant, *, is_waiting: bool
@@ -67,10 +67,10 @@ class Pairs:
         """Return the nodes of each operator to which none of the `tried` nodes belongs."""
         if not self._directory.is_shared:
             return []
-        excluded = {operator_of(self._router, node) for node in tried}
+        excluded = {operator_of(self._cluster, node) for node in tried}
         fleets: dict[NodeId | None, list[NodeId]] = {}
         for node in self._directory.members:
-            operator = operator_of(self._router, node)
+            operator = operator_of(self._cluster, node)
             if operator not in excluded and not self._absences.is_lost(node, now):
                 fleets.setdefault(operator, []).append(node)
         return list(fleets.values())
@@ -83,13 +83,13 @@ class Pairs:
         for node in nodes:
             idle = self._directory.members[node].presence.idle
             has_slots = idle is None or offers_kind(idle, work.kind)
-            may_work = has_slots or is_drained(self._router, node)
+            may_work = has_slots or is_drained(self._cluster, node)
             if may_work and node not in voters and not reason_against(node):
                 yield node
 
     def _is_ready(self, job: ActiveJob, number: int, node: NodeId, now: Instant) -> bool:
         """Return whether a node takes work, and a route reaches it before the job's deadline."""
-        if job.watches[number].declined.get(node, now) > now or is_drained(self._router, node):
+        if job.watches[number].declined.get(node, now) > now or is_drained(self._cluster, node):
             return False
         availability = self._absences.availability(node, now)
         return availability.has_route and (availability.expected_at or now) < job.deadline

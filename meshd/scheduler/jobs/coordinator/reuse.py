@@ -16,9 +16,9 @@ from itertools import islice
 
 from msgspec.structs import replace
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.directory import Directory
 from meshd.core import Effect
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.action_cache import action_cache, may_lack_input_name
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -56,7 +56,7 @@ class Reuse:
 
     def __init__(
         self,
-        router: Router,
+        cluster: Cluster,
         gaps: Gaps,
         store: JobStore,
         replicator: JobReplicator,
@@ -64,8 +64,8 @@ class Reuse:
         scout: Scout,
         ownership: Ownership,
     ) -> None:
-        self._directory = router.cluster.directory
-        self._pace = router.cluster.pace
+        self._directory = cluster.directory
+        self._pace = cluster.pace
         self._gaps = gaps
         self._store = store
         self._replicator = replicator

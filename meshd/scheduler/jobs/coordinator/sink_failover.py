@@ -113,9 +113,9 @@ class SinkFailover:
         holds if a neighbour that should report the sink has forgotten it, as after losing its disk.
         """
         router = self._router
-        site = router.cluster.directory.site(sink)
+        site = self._cluster.directory.site(sink)
         if router.gossip_hops is not None:
-            return site is None or bool(router.cluster.geometry.peers_of(site, now - now % SECOND))
+            return site is None or bool(self._cluster.geometry.peers_of(site, now - now % SECOND))
         is_mutual = [sink in router.peers_of(peer, now) for peer in router.peers_of(sink, now)]
         if site is None:
             return not any(is_mutual)

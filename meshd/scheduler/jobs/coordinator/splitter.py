@@ -17,8 +17,8 @@ import msgspec
 from msgspec.structs import replace
 
 import protocols
+from meshd.cluster.cluster import Cluster
 from meshd.core import Effect, ReportJob
-from meshd.routing.router import Router
 from meshd.scheduler.jobs.coordinator.child_sizes import WIDE_SHARDS_MIN, ChildSizer, child_sizes
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.leases import Leases
@@ -107,7 +107,7 @@ class Splitter:
     def __init__(
         self,
         me: NodeId,
-        router: Router,
+        cluster: Cluster,
         store: JobStore,
         leases: Leases,
         replicator: JobReplicator,
@@ -116,9 +116,8 @@ class Splitter:
         rng: Random,
     ) -> None:
         self._me = me
-        self._router = router
-        self._cluster = router.cluster
-        self._pace = router.cluster.pace
+        self._cluster = cluster
+        self._pace = cluster.pace
         self._store = store
         self._leases = leases
         self._replicator = replicator
@@ -296,10 +295,10 @@ class Splitter:
             return True
         if self._cluster.directory.is_too_old(node):
             return False
-        is_foreign = operator_of(self._router, node) != operator_of(self._router, self._me)
+        is_foreign = operator_of(self._cluster, node) != operator_of(self._cluster, self._me)
         if is_foreign and job.row.spec.placement.operator:
             return False
-        return not missing_features(self._router, node, features_of(job.row.spec))
+        return not missing_features(self._cluster, node, features_of(job.row.spec))
 
     def _start(
         self,

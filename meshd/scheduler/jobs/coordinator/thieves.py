@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.routing.router import Router
+from meshd.cluster.cluster import Cluster
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.placement.broker import NODES_MAX
@@ -13,7 +13,7 @@ from protocols.types import Instant, NodeId
 
 
 def choose_thief(
-    job: ActiveJob, number: int, proposed: NodeId, router: Router, loads: LoadTable, now: Instant
+    job: ActiveJob, number: int, proposed: NodeId, cluster: Cluster, loads: LoadTable, now: Instant
 ) -> NodeId | None:
     """Return the node to which a row may move from its holder's queue, or None if it must stay.
 
@@ -25,7 +25,7 @@ def choose_thief(
     work = spec.work(job.spec_of(number))
     holder = job.shards[number].holder
     assert holder is not None
-    constraints = PlacementConstraints(router)
+    constraints = PlacementConstraints(cluster)
     end = now + claimed_ns(work, job.spec_of(number))
 
     def is_inside(node: NodeId) -> bool:
@@ -42,9 +42,7 @@ def choose_thief(
 
     if is_eligible(proposed):
         return proposed
-    if not is_child(job.name) or (
-        proposed in router.cluster.directory.members and is_inside(proposed)
-    ):
+    if not is_child(job.name) or (proposed in cluster.directory.members and is_inside(proposed)):
         return None
     # The substitute may turn out to be busy too, and must then not pass the shard back.
     job.watches[number].avoid((holder,), now)

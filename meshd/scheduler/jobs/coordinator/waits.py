@@ -52,7 +52,7 @@ class WaitPolicy:
         self.queue = JobQueue()
         self._loads = loads
         self._broker = broker
-        self._directory = broker.transfer_costs.router.cluster.directory
+        self._directory = broker.transfer_costs.cluster.directory
         self._constraints = constraints
         self._rng = rng
         self._full_until: dict[NodeId, Instant] = {}

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobRow
@@ -30,22 +31,29 @@ class GuardianNeeds(NamedTuple):
     def from_row(cls, row: JobRow) -> GuardianNeeds:
         return cls(guardian_features(row.spec), row.spec.placement.operator, row.home)
 
-    def admits(self, router: Router, node: NodeId) -> bool:
+    def admits(self, cluster: Cluster, node: NodeId) -> bool:
         """Return whether a node meets the conditions, according to its presence."""
-        if self.operator and node != self.home and operator_of(router, node) != self.operator:
+        if self.operator and node != self.home and operator_of(cluster, node) != self.operator:
             return False
-        if node != self.home and refuses_our_work(router, node):
+        if node != self.home and refuses_our_work(cluster, node):
             return False
-        return not missing_features(router, node, self.features)
+        return not missing_features(cluster, node, self.features)
 
 
 def steady_guardians(
-    router: Router, leader: NodeId, nodes: Iterable[NodeId], ends_at: Instant, now: Instant
+    router: Router,
+    cluster: Cluster,
+    leader: NodeId,
+    nodes: Iterable[NodeId],
+    ends_at: Instant,
+    now: Instant,
 ) -> list[NodeId]:
     """Return the first `GUARDIANS_MAX` nodes that stay in contact with a leader until `ends_at`.
 
     Jobs and services both choose by this rule. The leader itself qualifies if it is among `nodes`.
     """
     until = ends_at + PASS_TOLERANCE_NS  # A pass may end early, and take the quorum with it.
-    steady = (n for n in nodes if n == leader or stays_in_contact(router, leader, n, until, now))
+    steady = (
+        n for n in nodes if n == leader or stays_in_contact(router, cluster, leader, n, until, now)
+    )
     return list(islice(steady, GUARDIANS_MAX))

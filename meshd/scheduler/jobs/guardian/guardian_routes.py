@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
@@ -20,13 +21,13 @@ class GuardianRoutes:
     It is also the `PeerWatch` on which sleeping groups rely.
     """
 
-    def __init__(self, me: NodeId, router: Router, gaps: Gaps) -> None:
+    def __init__(self, me: NodeId, router: Router, cluster: Cluster, gaps: Gaps) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._rates = RouteRates(me, router)
         self._gaps = gaps
-        self._pace = router.cluster.pace
+        self._pace = cluster.pace
         self.forecast = GapForecast(self.gap_ns, router.is_gap_planned, self._grace_ns)
 
     def trip_ns(self, node: NodeId, at: Instant) -> Duration:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from meshd.base.waits import Pace
-from meshd.routing.router import Router
+from meshd.cluster.cluster import Cluster
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
@@ -32,10 +32,10 @@ class IdleGroups:
     """Tracks this node's quiesced and sleeping groups, and the followers that have answered."""
 
     def __init__(
-        self, me: NodeId, router: Router, routes: GuardianRoutes, table: ReplicaTable, pace: Pace
+        self, me: NodeId, cluster: Cluster, routes: GuardianRoutes, table: ReplicaTable, pace: Pace
     ) -> None:
         self._me = me
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._table = table
         self._pace = pace
         self.leading = LeaderQuiescence(

@@ -152,10 +152,11 @@ class JobReplicator:
         self._holds = context.holds
         self._coordinated = coordinated
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
-        self.routes = routes = GuardianRoutes(me, router, loads.gaps)
+        self.routes = routes = GuardianRoutes(me, router, context.cluster, loads.gaps)
         self._loads = loads
-        self._pace = context.pace
+        self._pace = context.cluster.pace
         lifetime_ns = self._pace.stretch(MESSAGE_LIFETIME_NS)
         self._messenger = Messenger(
             me, PacketLabel.REPLICATION, GUARD_PORT, protocols.GUARD, lifetime_ns
@@ -164,7 +165,7 @@ class JobReplicator:
         self.replicas = self._table.replicas
         self.live = self._table.live
         self.identities = self._table.identities
-        self.idle = IdleGroups(me, router, routes, self._table, self._pace)
+        self.idle = IdleGroups(me, context.cluster, routes, self._table, self._pace)
         self._alone: dict[JobId, LedJob] = {}
         """The jobs that had too few candidate guardians, or found no room."""
         self._attempts = Timers[JobId]()
@@ -215,7 +216,7 @@ class JobReplicator:
 
     def durability(self, job: JobId, spec: JobSpec) -> Durability:
         """Return how well a job that this node coordinates or replicates is protected."""
-        usual = min(REPLICAS, len({self._me, *self._router.cluster.directory.members}))
+        usual = min(REPLICAS, len({self._me, *self._cluster.directory.members}))
         wanted = spec.guardians or usual
         replica = self.replicas.get(job)
         if replica is None:
@@ -269,7 +270,7 @@ class JobReplicator:
         full_size = job.row.spec.guardians or REPLICAS
         needs = GuardianNeeds.from_row(job.row)
         # Guardians know only the date of the deadline, which a jump of the clock may have passed.
-        is_wanted = full_size > 1 and self._router.cluster.steady.earliest(now) < job.row.deadline
+        is_wanted = full_size > 1 and self._cluster.steady.earliest(now) < job.row.deadline
         others = self._candidates(needs, (), job.deadline, now) if is_wanted else []
         # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(full_size, len(others) + 1 - len(others) % 2)
@@ -414,9 +415,7 @@ class JobReplicator:
         """Return whether a message brings a job that would not be dropped at once as lapsed."""
         if not isinstance(message, AppendRows):
             return False
-        return now - self._pace.stretch(LAPSE_NS) < self._router.cluster.steady.surely_at(
-            message.ends_at
-        )
+        return now - self._pace.stretch(LAPSE_NS) < self._cluster.steady.surely_at(message.ends_at)
 
     def _is_about_other_job(self, source: NodeId, message: RaftMessage) -> bool:
         """Return whether a message is from the Raft group of a different job with the same id.
@@ -477,7 +476,7 @@ class JobReplicator:
         return effects
 
     def _count_traffic(self, replica: ReplicatedJob, cids: list[Cid]) -> None:
-        if cids and not replica.raft.is_leader and self._router.cluster.geometry.names:
+        if cids and not replica.raft.is_leader and self._cluster.geometry.names:
             traffic = (replica.traffic.get(self._me), self._blob_traffic.take(cids))
             replica.traffic[self._me] = total_traffic(traffic)
 
@@ -528,7 +527,7 @@ class JobReplicator:
             stored_blobs=(),
             incarnation=self.memory.incarnation_for(name),
             founders=lambda: founders_of(raft.rows),
-            is_retiring=self._router.cluster.outages.is_retiring,
+            is_retiring=self._cluster.outages.is_retiring,
             hands_over=False,
         )
         raft: RaftNode = RaftNode(self._me, name, config)
@@ -539,7 +538,7 @@ class JobReplicator:
 
     def _local_deadline(self, name: JobId, date: Instant) -> Instant:
         job = self._coordinated(name)
-        return job.deadline if job else self._router.cluster.steady.surely_at(date)
+        return job.deadline if job else self._cluster.steady.surely_at(date)
 
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant
@@ -658,11 +657,11 @@ class JobReplicator:
     ) -> list[NodeId]:
         """Return the best nodes that could become guardians, as many as a job can need."""
         router = self._router
-        ranked = choose_replicas(router, self._loads, self._me, taken, ends_at, now)
-        able = (node for node in ranked if needs.admits(router, node))
-        able = (node for node in able if not router.cluster.outages.is_retiring(node, now))
+        ranked = choose_replicas(router, self._cluster, self._loads, self._me, taken, ends_at, now)
+        able = (node for node in ranked if needs.admits(self._cluster, node))
+        able = (node for node in able if not self._cluster.outages.is_retiring(node, now))
         able = (node for node in able if self.idle.has_room(node))
-        return steady_guardians(router, self._me, able, ends_at, now)
+        return steady_guardians(router, self._cluster, self._me, able, ends_at, now)
 
     def _next_attempt(self, job: LedJob, now: Instant) -> Instant:
         """Return when to look again for the guardians of a job that has none."""

@@ -55,7 +55,7 @@ class BesideCommands:
         held: Mapping[Lease, HeldShard],
     ) -> None:
         self._me = context.me
-        self._directory = context.directory
+        self._directory = context.cluster.directory
         self._policy = policy
         self._trust = trust
         self._admission = admission

@@ -40,7 +40,7 @@ class ShardReports:
         self._renewals = renewals
         self._receipts = receipts
         self._rates = RouteRates(me, context.router)
-        self._directory = context.directory
+        self._directory = context.cluster.directory
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
         """Ended shards waiting to be reported together, each with its receipt and small output."""
         self.due_at: Instant | None = None

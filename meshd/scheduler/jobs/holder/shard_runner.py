@@ -123,17 +123,17 @@ class ShardRunner:
         forecast_end: Callable[[Instant], Instant],
     ) -> None:
         me = self._me = context.me
-        pace = context.pace
-        self._directory = context.directory
+        pace = context.cluster.pace
+        self._directory = context.cluster.directory
         self._forecast_end = forecast_end
-        self._features = partial(advertised_by, context.router, me)
-        self._outages = context.outages
+        self._features = partial(advertised_by, context.cluster, me)
+        self._outages = context.cluster.outages
         self.holds = context.holds
         self._blobs = ShardHolds(self.holds, receipts, context.pins)
         self.policy = policy
         self.supply = supply
         self._receipts = receipts
-        self._health = context.local_health
+        self._health = context.cluster.local_health
         self._messenger = JobMessenger(me, PacketLabel.SHARD_RUNNER, pace)
         self.handed_back: deque[Lease] = deque(maxlen=QUEUE_MAX)
         """The latest leases that were returned, perhaps within the event that accepted them."""
@@ -149,7 +149,7 @@ class ShardRunner:
         self._job_deadlines: Timers[Lease] = Timers()
         self._gaps = gaps
         self._sick_leaders: set[NodeId] = set()
-        self.renewals = Renewals(me, context.directory, gaps, context.pace)
+        self.renewals = Renewals(me, context.cluster.directory, gaps, context.cluster.pace)
         self._preemption = Preemption(self.held, self.schedule, self.supply, self.renewals, pace)
         self._overdue = OverdueRuns(self.held, self._messenger, self.renewals, pace)
         self._reports = ShardReports(context, self._messenger, self.renewals, receipts)

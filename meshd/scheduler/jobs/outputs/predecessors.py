@@ -143,13 +143,15 @@ class Predecessors:
         self._blob_holders = context.blob_holders
         me = self._me = context.me
         router = self._router = context.router
-        self._directory = context.directory
+        self._directory = context.cluster.directory
         self._scheduler = scheduler
         self._store = scheduler.coordinator.store
         self._files = files
         self._listings = listings
         self._census = OutputCensus(context, files, listings)
-        courier = Courier(me, PacketLabel.PREDECESSORS, RECOVERY_PORT, RECOVERY, router)
+        courier = Courier(
+            me, PacketLabel.PREDECESSORS, RECOVERY_PORT, RECOVERY, router, context.cluster
+        )
         self.polls: RetryQueue[JobId, RecoveryMessage] = context.retry_queues.new(
             courier, POLL_BACKOFF
         )

@@ -158,11 +158,16 @@ class Publications(DeadlineReporter):
         self.absences = context.absences
         self._blob_holders = context.blob_holders
         me = self._me = context.me
+        self._cluster = context.cluster
         router = self._router = context.router
         self._scheduler = scheduler
         self._files = files
-        self._courier = Courier(me, PacketLabel.PUBLICATIONS, FILE_PORT, FILE, router)
-        self._job_courier = Courier(me, PacketLabel.PUBLISH_REPLIES, JOB_PORT, JOB, router)
+        self._courier = Courier(
+            me, PacketLabel.PUBLICATIONS, FILE_PORT, FILE, router, context.cluster
+        )
+        self._job_courier = Courier(
+            me, PacketLabel.PUBLISH_REPLIES, JOB_PORT, JOB, router, context.cluster
+        )
         self._made: dict[str, _Made] = {}
         """The files of each finished run that this node holds, by the id of the run."""
         self._copies: dict[OutputPage, _Copy] = {}
@@ -415,7 +420,7 @@ class Publications(DeadlineReporter):
     def _leave_if_sick(self, node: NodeId, now: Instant) -> list[Effect]:
         """Ask another node for the copies that a node with a sick disk has not confirmed."""
         effects: list[Effect] = []
-        if self._made and self._router.cluster.directory.is_sick(node):
+        if self._made and self._cluster.directory.is_sick(node):
             for made in [each for each in self._made.values() if each.second == node]:
                 if not made.is_published:
                     made.refusals[node] = OutputRefusal(STORE_FAILED)
@@ -463,7 +468,7 @@ class Publications(DeadlineReporter):
 
     def _possible_holders(self, now: Instant) -> list[NodeId]:
         """Return the other nodes of this operator that are not lost and can keep a second copy."""
-        directory = self._router.cluster.directory
+        directory = self._cluster.directory
         others = (node for node in directory.members if node != self._me)
         others = (node for node in others if not self.absences.is_lost(node, now))
         able = filter(directory.knows, others)
@@ -492,7 +497,7 @@ class Publications(DeadlineReporter):
         A gap or a planned outage does not cause that, because the node is expected back.
         """
         assert made.lease is not None
-        cluster = self._router.cluster
+        cluster = self._cluster
         states = (self.absences.availability(node, now).state for node in awaited)
         may_return = not awaited or any(state is not Reachability.OUT_OF_REACH for state in states)
         if may_return or not cluster.directory.knows(leader):
@@ -511,7 +516,7 @@ class Publications(DeadlineReporter):
 
         A route to a suspect proves nothing, since a lattice predicts one even without a link.
         """
-        others = [node for node in self._router.cluster.directory.members if node != self._me]
+        others = [node for node in self._cluster.directory.members if node != self._me]
         others = [node for node in others if not self.absences.is_lost(node, now)]
         if not others:
             return self._expects_peers()
@@ -533,7 +538,7 @@ class Publications(DeadlineReporter):
             partner: The node that keeps the copy from an earlier run here. It comes first, because
                 nothing would tell it that its copy has become surplus.
         """
-        cluster = self._router.cluster
+        cluster = self._cluster
         directory = cluster.directory
 
         def is_in_orbit(node: NodeId) -> bool:
@@ -602,7 +607,7 @@ class Publications(DeadlineReporter):
         if refusal := OutputRefusal(copy.code) if copy.code else self._copy_refusal(request):
             reply = OutputsCopied(*key, refusal.code, refusal.is_temporary or None)
             return [self._courier.send(maker, reply, now)]
-        kept_at = self._router.cluster.clocks.local_time(maker, request.kept_at)
+        kept_at = self._cluster.clocks.local_time(maker, request.kept_at)
         lost_sinks = request.lost_sinks or 0
         publication = UnsettledOutputs(*key, request.guardians, kept_at, (), lost_sinks)
         effects = self._publish(publication, _run_of(request), now)
@@ -616,7 +621,7 @@ class Publications(DeadlineReporter):
         key = (request.outputs, request.page)
         earlier = self.unsettled.get(key)
         repeated = earlier.files if earlier else ()
-        made_at = self._router.cluster.clocks.local_time(request.outputs.maker, request.made_at)
+        made_at = self._cluster.clocks.local_time(request.outputs.maker, request.made_at)
         for file in filter(None, (self._files.get(each.name) for each in request.files)):
             if file.date > made_at and file not in repeated:
                 return OutputRefusal("name-taken")

@@ -92,7 +92,7 @@ class SecondCopies:
         courier: Courier[FileMessage],
         choose: Callable[[Container[NodeId], Instant], NodeId | None],
     ) -> None:
-        self._cluster = courier.router.cluster
+        self._cluster = courier.cluster
         self._files = files
         self._census = census
         self._absences = context.absences
@@ -335,7 +335,7 @@ class CopyReceiver:
 
     def _finish(self, source: NodeId, request: KeepCopies, code: str, now: Instant) -> list[Effect]:
         """Publish the copies unless `code` refuses them, and reply once they are on disk."""
-        cluster = self._courier.router.cluster
+        cluster = self._courier.cluster
         wanted = self._wanted(request)
         effects: list[Effect] = []
         for file in () if code else wanted:

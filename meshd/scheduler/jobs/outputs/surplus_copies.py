@@ -56,7 +56,7 @@ class SurplusCopies:
         copies: SecondCopies,
         courier: Courier[FileMessage],
     ) -> None:
-        self._cluster = courier.router.cluster
+        self._cluster = courier.cluster
         self._files = files
         self._absences = context.absences
         self._unsettled = unsettled

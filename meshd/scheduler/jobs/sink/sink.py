@@ -68,7 +68,7 @@ class Sink:
         me = self._me = context.me
         self._ownership = ownership
         self.on_change: Callable[[JobId], None] = lambda job: None
-        self._steady = context.steady
+        self._steady = context.cluster.steady
         self._directory = context.cluster.directory
         self._repairs = repairs
         self.holds = context.holds
@@ -76,7 +76,7 @@ class Sink:
         self._lacking: dict[Cid, dict[tuple[JobId, int], None]] = {}
         """The expected results that lack each blob, which is their output or their other files."""
         self._take_byte_hops = take_byte_hops
-        self._messenger = JobMessenger(me, PacketLabel.SINK, context.pace)
+        self._messenger = JobMessenger(me, PacketLabel.SINK, context.cluster.pace)
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
         self.by_job: dict[JobId, dict[int, ResultRow]] = {}
         self._identities = IdentityIndex()

@@ -79,9 +79,11 @@ class ServiceGroups:
         self._ownership = ownership
         self._on_step = on_step
         self._on_unknown = on_unknown
-        self.recruitment = Recruitment(me, context.router, scheduler.loads, ownership)
+        self.recruitment = Recruitment(
+            me, context.router, context.cluster, scheduler.loads, ownership
+        )
         self._rates = RouteRates(me, context.router)
-        lifetime_ns = context.pace.stretch(MESSAGE_LIFETIME_NS)
+        lifetime_ns = context.cluster.pace.stretch(MESSAGE_LIFETIME_NS)
         self._messenger = Messenger(
             me, PacketLabel.SERVICE_REPLICATION, SERVICE_GUARD_PORT, protocols.GUARD, lifetime_ns
         )
@@ -207,7 +209,7 @@ class ServiceGroups:
             group = self.by_id[name]
             group.fetching.pop(cid, None)
             if has_failed:
-                group.fetch_at = now + self._context.pace.stretch(FETCH_AGAIN_NS)
+                group.fetch_at = now + self._context.cluster.pace.stretch(FETCH_AGAIN_NS)
             elif group.pointer and cid in self._context.pins and cid in group.definition.spec.cids:
                 group.copy.advanced_at = now
             output = RaftOutput()
@@ -236,7 +238,7 @@ class ServiceGroups:
     def _add(self, name: JobId) -> ServiceGroup:
         replicator = self._scheduler.replicator
         config = RaftConfig(
-            pace=self._context.pace,
+            pace=self._context.cluster.pace,
             trip_ns=replicator.routes.trip_ns,
             gaps=NO_GAPS,
             check=row_faults,

@@ -144,7 +144,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
     def unknown_guardians(self, group: ServiceGroup) -> list[NodeId]:
         """Return the unknown members and learners, for whose sake a record stays inline."""
         others = group.raft.others if group.newest.is_inline else ()
-        return [node for node in others if not self._router.cluster.directory.knows(node)]
+        return [node for node in others if not self._cluster.directory.knows(node)]
 
     def next_deadline(self) -> Instant | None:
         looks = (service.look_at for service in self._led.values())
@@ -169,7 +169,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         if self._groups.is_full:
             message = f"this daemon guards {SERVICES_MAX} services already"
             raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
-        others = (node for node in self._router.cluster.directory.members if node != self._me)
+        others = (node for node in self._cluster.directory.members if node != self._me)
         count = sum(self._groups.recruitment.admits(definition, node) for node in others)
         if count + 1 < definition.guardians and self._router.gossip_hops is None:
             noun = "satellites" if definition.in_orbit else "nodes"
@@ -223,7 +223,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         if fault := self._unknown_guardian_fault(service, "be updated"):
             raise MeshError("old-guardian", fault)
         update = ProgramUpdate(
-            request, spec, now + self._router.cluster.pace.stretch(TRIAL_WAIT_NS), every_ns
+            request, spec, now + self._cluster.pace.stretch(TRIAL_WAIT_NS), every_ns
         )
         try:
             _read_back(_updated(service.group.newest_definition, update))
@@ -473,9 +473,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
 
     def _unknown_guardian_fault(self, service: LedService, action: str) -> str:
         """Return the message that unknown guardians prevent an action, or ""."""
-        names = sorted(
-            map(self._router.cluster.directory.name_of, self.unknown_guardians(service.group))
-        )
+        names = sorted(map(self._cluster.directory.name_of, self.unknown_guardians(service.group)))
         if not names:
             return ""
         reason = "while the release of a guardian is unknown or too old"

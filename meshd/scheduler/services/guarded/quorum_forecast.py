@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
 from meshd.scheduler.services.guarded.group import ServiceGroup
@@ -9,7 +10,9 @@ from meshd.scheduler.services.guarded.recruitment import contact_horizon
 from protocols.types import Instant
 
 
-def quorum_warnings(router: Router, group: ServiceGroup, now: Instant) -> list[str]:
+def quorum_warnings(
+    router: Router, cluster: Cluster, group: ServiceGroup, now: Instant
+) -> list[str]:
     """Return a warning if no majority of a new service's guardians stays in contact.
 
     A group that is still forming is judged too, unless it belongs in orbit. It has by then invited
@@ -21,7 +24,10 @@ def quorum_warnings(router: Router, group: ServiceGroup, now: Instant) -> list[s
     nodes = sorted(group.guardians if group.is_formed else (group.raft.me, *group.raft.others))
     majority = definition.guardians // 2 + 1
     until = contact_horizon(router, now)
-    if any(len(steady_guardians(router, each, nodes, until, now)) >= majority for each in nodes):
+    if any(
+        len(steady_guardians(router, cluster, each, nodes, until, now)) >= majority
+        for each in nodes
+    ):
         return []
     return [
         f"{definition.name} has found no {majority} guardians that stay in contact with each "

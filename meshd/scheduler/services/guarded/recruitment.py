@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from itertools import chain, islice
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import STEADY
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
@@ -27,13 +28,15 @@ from protocols.types import Instant, NodeId
 class Recruitment:
     """Decides which nodes should join the group of a service, and which should leave it."""
 
-    def __init__(self, me: NodeId, router: Router, loads: LoadTable, ownership: Ownership) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, cluster: Cluster, loads: LoadTable, ownership: Ownership
+    ) -> None:
         self._me = me
         self._router = router
-        self._cluster = router.cluster
+        self._cluster = cluster
         self._loads = loads
         self._ownership = ownership
-        self._constraints = PlacementConstraints(router)
+        self._constraints = PlacementConstraints(cluster)
 
     def belongs_in_orbit(self, spec: JobSpec, guardians: int, now: Instant) -> bool:
         """Return whether only satellites should guard a service that is started at this node.
@@ -43,17 +46,20 @@ class Recruitment:
         with this one.
         """
         router = self._router
-        if not (router.cluster.geometry.has_orbits and router.has_lasers):
+        cluster = self._cluster
+        if not (cluster.geometry.has_orbits and router.has_lasers):
             return False
-        satellites = (kind for kind in router.cluster.geometry.kinds if kind == "satellite")
+        satellites = (kind for kind in cluster.geometry.kinds if kind == "satellite")
         if len(list(islice(satellites, guardians))) < guardians:
             return False
         if not _is_confined(spec):
             return True
         until = contact_horizon(router, now)
-        steady = steady_guardians(router, self._me, self._ranked(spec, (), until, now), until, now)
+        steady = steady_guardians(
+            router, self._cluster, self._me, self._ranked(spec, (), until, now), until, now
+        )
         hosts = self._preferred(spec, [self._me, *steady])
-        has_station = any(router.cluster.directory.satellite(node) is None for node in hosts)
+        has_station = any(cluster.directory.satellite(node) is None for node in hosts)
         return not has_station or len(steady) + 1 < guardians
 
     def has_steady_group(self, spec: JobSpec, guardians: int, now: Instant) -> bool:
@@ -64,15 +70,15 @@ class Recruitment:
         router = self._router
         until = contact_horizon(router, now)
         in_orbit = self.belongs_in_orbit(spec, guardians, now)
-        is_grounded = in_orbit and router.cluster.directory.satellite(self._me) is None
+        is_grounded = in_orbit and self._cluster.directory.satellite(self._me) is None
         ranked = self._ranked(spec, (), now if is_grounded else until, now)
         able = (
-            n for n in ranked if not in_orbit or router.cluster.directory.satellite(n) is not None
+            n for n in ranked if not in_orbit or self._cluster.directory.satellite(n) is not None
         )
         hub = next(able, None) if is_grounded else self._me
         if hub is None:
             return False
-        return len(steady_guardians(router, hub, able, until, now)) + 1 >= guardians
+        return len(steady_guardians(router, self._cluster, hub, able, until, now)) + 1 >= guardians
 
     def admits(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a node's presence allows it to be invited, wherever it is at present."""
@@ -105,16 +111,18 @@ class Recruitment:
         able = reachable_until(now if is_grounded else soon)
         best = list(islice(able, 1))
         hub = best[0] if best and is_grounded else self._me
-        steady = steady_guardians(router, hub, chain(best, able), soon, now)
+        steady = steady_guardians(router, self._cluster, hub, chain(best, able), soon, now)
         if definition.in_orbit:
             return steady
         if steady and until > soon:
-            lasting = steady_guardians(router, hub, reachable_until(until), until, now)
+            lasting = steady_guardians(
+                router, self._cluster, hub, reachable_until(until), until, now
+            )
             steady = [*lasting, *(node for node in steady if node not in lasting)]
         if group.is_formed:
             return steady
         passing = [node for node in reachable_until(now) if node not in steady]
-        passing.sort(key=lambda node: router.cluster.directory.satellite(node) is not None)
+        passing.sort(key=lambda node: self._cluster.directory.satellite(node) is not None)
         return [*steady, *passing]
 
     def should_leave(self, group: ServiceGroup, node: NodeId, now: Instant) -> bool:
@@ -136,7 +144,7 @@ class Recruitment:
     def _can_guard(self, spec: JobSpec, node: NodeId) -> bool:
         return (
             self._cluster.directory.knows(node)
-            and not missing_features(self._router, node, guardian_features(spec))
+            and not missing_features(self._cluster, node, guardian_features(spec))
             and self._ownership.has_say(node, self._me)
         )
 
@@ -149,7 +157,9 @@ class Recruitment:
         """
         able = (
             node
-            for node in choose_replicas(self._router, self._loads, self._me, taken, ends_at, now)
+            for node in choose_replicas(
+                self._router, self._cluster, self._loads, self._me, taken, ends_at, now
+            )
             if self._can_guard(spec, node) and not self._cluster.outages.is_retiring(node, now)
         )
         if not _is_confined(spec):
