@@ -7,6 +7,7 @@ from typing import Any
 
 from meshd.base.escaping import for_terminal
 from meshd.client.connection import Client
+from meshd.cluster.disk_faults import DISK_FAULTS
 from protocols.errors import MeshError
 from protocols.letter import STREAM_PASSED
 
@@ -17,10 +18,7 @@ _REFUSALS = {
     "port-full": "that port is full of unread letters; check its name and that a program reads it",
     "share-full": "its mailbox is full of unread letters from this node",
     "mailbox-full": "its mailbox is full",
-    "disk-full": "its disk is full",
-    "store-locked": "another program has locked its store",
-    "store-stalled": "its disk does not finish its writes",
-    "store-unavailable": "it cannot write to its store at present",
+    **{code: f"on that node, {words.symptom}" for code, words in DISK_FAULTS.items()},
 }
 """Explanations of the codes with which a receiver temporarily refuses a letter."""
 

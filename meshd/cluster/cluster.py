@@ -7,6 +7,7 @@ from meshd.cluster.clocks import ClockOffsets
 from meshd.cluster.directory import Directory
 from meshd.cluster.local_health import LocalHealth
 from meshd.cluster.outages import Outages
+from meshd.cluster.own_disk import OwnDisk
 from meshd.cluster.steady_clock import SteadyClock
 from meshd.orbits.geometry import Geometry, PlanGeometry
 from protocols.types import NodeId
@@ -30,6 +31,7 @@ class Cluster:
         self.steady = SteadyClock()
         self.outages = Outages(me, pace, self.clocks)
         self.local_health = LocalHealth(pace)
+        self.own_disk = OwnDisk()
 
     @property
     def geometry(self) -> Geometry:

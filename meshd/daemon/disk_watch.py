@@ -10,17 +10,15 @@ from typing import TypeVar
 
 import trio
 
+from meshd.cluster.disk_faults import DISK_FAULTS
 from meshd.core import Event, Note
-from meshd.core.disk_monitor import LOOK_NS, PROBE_NS, STALL_NS, STALLED, DiskMonitor
+from meshd.core.disk_monitor import LOOK_NS, PROBE_NS, STALLED, DiskMonitor
 from meshd.core.ports import StoreBlocked
 from protocols.types import SECOND, Instant
 
 T = TypeVar("T")
 
-_CAUSES = {
-    STALLED: f"the disk has not finished a write for over {STALL_NS // SECOND} s; check the disk",
-    "disk-full": "the disk is full; free some space there",
-}
+_CAUSES = {code: f"{words.symptom}; {words.remedy}" for code, words in DISK_FAULTS.items()}
 """The message for each sickness that no failed commit has described."""
 
 

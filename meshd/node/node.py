@@ -112,7 +112,6 @@ from protocols.bounds import ADDRESSES_MAX
 from protocols.children import CHILD_PORT
 from protocols.cipher import Cipher
 from protocols.features import (
-    COMMIT,
     DRAINED,
     FILES,
     MODEL,
@@ -146,8 +145,8 @@ _PresenceChange: TypeAlias = (
 _CHANGE_PRESENCE = frozenset(get_args(_PresenceChange))
 """The types of the events after which a node republishes its presence."""
 
-_CONCERN_TIMING = frozenset((ClockStepped, PayloadOffered))
-"""The types of the events that change how the node judges elapsed time."""
+_CONCERN_CLUSTER = frozenset((ClockStepped, PayloadOffered, StoreChanged))
+"""The types of the events that the node applies to its `Cluster` before any machine gets them."""
 
 _ALSO_FOR_THE_DRIVER = frozenset((PayloadLost, BlobFailed, ReportJob))
 """The types of the signals that applications need as well as the node's machines."""
@@ -299,9 +298,8 @@ class Node:
 
     is_drained = False
     """Whether the node has announced a drain that has not ended yet."""
-    is_sick = False
-    """Whether the node's disk is full, locked or stalled, so that it takes no work and no role."""
-    _commit_s = 0
+    _disk_features: tuple[str, ...] = ()
+    """The value of `OwnDisk.features` that the node's presence reflects."""
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
     _service_features: tuple[str, ...] = ()
@@ -523,8 +521,8 @@ class Node:
         self._commits = False
         self.requests.performed = ()
         steady = self.cluster.steady
-        if type(event) in _CONCERN_TIMING:
-            self._on_timing(event, now)
+        if type(event) in _CONCERN_CLUSTER:
+            self._update_cluster(event, now)
         if now >= self._day_ends_at:
             self._end_day(now)
         if type(event) is TimerFired:
@@ -557,13 +555,15 @@ class Node:
             effects.append(self._save_clock(now))
         return worker_orders_first(effects) if self._commits else effects
 
-    def _on_timing(self, event: Event, now: Instant) -> None:
-        """Note a step of the clock, or the end of a payload's wait, before any machine runs."""
+    def _update_cluster(self, event: Event, now: Instant) -> None:
+        """Note a step of the clock, the end of a payload's wait, or a change of the disk."""
         if isinstance(event, ClockStepped):
             self.cluster.steady.on_step(event.by_ns, now)
             self._reread_deadlines(self._in_use)
         elif isinstance(event, PayloadOffered):
             self.cluster.local_health.on_payload_released(event.packet, now)
+        elif isinstance(event, StoreChanged):
+            self.cluster.own_disk.update(event)
 
     def _perform(self, event: Event, now: Instant) -> list[Effect]:
         """Handle an event that a request has yielded, as a part of the present one."""
@@ -599,10 +599,9 @@ class Node:
                 return []
             self.is_drained = event.drained
         elif isinstance(event, StoreChanged):  # The new presence also wakes sleeping Raft groups.
-            if (bool(event.code), event.commit_s) == (self.is_sick, self._commit_s):
+            if self._disk_features == self.cluster.own_disk.features:
                 return []
-            self.is_sick = bool(event.code)
-            self._commit_s = event.commit_s
+            self._disk_features = self.cluster.own_disk.features
         elif event is None or isinstance(event, FilePublished):
             if FILES in self.config.features:  # The presence has the feature in any case.
                 self._advertises_files = self.files.is_advertised
@@ -620,11 +619,7 @@ class Node:
         features = self.config.features + self._models + self._service_features
         if self._advertises_files and FILES not in features:
             features += (FILES,)
-        if self.is_sick:
-            features += (SICK,)
-        if self._commit_s:
-            features += (f"{COMMIT}{self._commit_s}",)
-        config = replace(self.config, features=features)
+        config = replace(self.config, features=features + self._disk_features)
         if self.is_drained:  # Controllers of any release avoid a node that offers no slots.
             work = replace(config.work, slots=0, kinds=(), craft=None)
             config = replace(config, work=work, features=(*config.features, DRAINED))
@@ -741,7 +736,8 @@ class Node:
                 if part is not None:
                     self._touched |= 1 << part
                     caused = self._machines[part].handle(event, now)
-                    stack += (_without_roles(caused) if self.is_sick else caused)[::-1]
+                    is_sick = SICK in self._disk_features
+                    stack += (_without_roles(caused) if is_sick else caused)[::-1]
                 elif self.context.retry_queues.on_event(event, now):
                     self._reread_deadlines(self._in_use)
             elif kind not in self._subscribers:

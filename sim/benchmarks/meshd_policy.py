@@ -14,6 +14,7 @@ from meshd.base.intake.functions import UserFunction
 from meshd.base.waits import REAL_TIME
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.outages import Outages
+from meshd.cluster.own_disk import OwnDisk
 from meshd.core import PayloadOffered
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
@@ -402,7 +403,7 @@ def _bidder(run: PlacementRun, node: int) -> Bidder[ShardAttempt]:
         policy,
         schedule=schedule,
         supply=run.supplies[node],
-        admission=ShardAdmission(me, policy, trust, {}, schedule),
+        admission=ShardAdmission(me, policy, trust, {}, schedule, OwnDisk()),
         outages=Outages(me),
         pace=REAL_TIME,
         preemptible=lambda now: {},

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal, TypeAlias
 
+from meshd.cluster.disk_faults import DISK_FAULTS
 from meshd.core import FlushBlobs, ReadBlob, StoreChanged, WriteBlob
 from meshd.core.disk_monitor import PROBE_NS, STALLED, DiskMonitor
 from meshd.core.ports import StoreBlocked
@@ -31,13 +32,6 @@ RETRY_COMMIT_NS = 500 * MILLISECOND
 
 STORE_TIMEOUT_NS = 15 * SECOND
 """Interval at which a waiting request fails with "not-stored" if the disk is sick."""
-
-SYMPTOMS = {
-    "disk-full": "is full",
-    "store-locked": "has a database that another program has locked",
-    STALLED: "does not finish its writes",
-}
-"""The words that describe a disk for each code of its monitor."""
 
 SLOW_COMMIT_NS = SECOND
 """Duration of a commit from which on a disk is monitored even without a fault."""
@@ -114,7 +108,7 @@ class SickDisk:
     def blockage(self, name: str) -> StoreBlocked | None:
         """Return the error that a daemon with this name would give as the cause, if it has one."""
         code = STALLED if self._is_stalled else self._process.refusal
-        return StoreBlocked(code, f"the disk of {name} {SYMPTOMS[code]}") if code else None
+        return StoreBlocked(code, f"on {name}, {DISK_FAULTS[code].symptom}") if code else None
 
     @property
     def _is_stalled(self) -> bool:

@@ -73,7 +73,7 @@ class RecordMonotonicity(Invariant):
                 continue
             has_lost_disk = "sequence" in host.waived
             number = said.sequence
-            if number > promised and host.running.is_sick:
+            if number > promised and host.running.cluster.own_disk.is_sick:
                 self._unreserved[host.id] = max(number, self._unreserved.get(host.id, 0))
             limit = max(promised, self._unreserved.get(host.id, 0))
             reserved = number <= limit or self._is_excused(has_lost_disk)

@@ -30,13 +30,13 @@ async def started(nursery, **ports):
 async def test_a_request_ends_with_the_cause_and_the_node_recovers(nursery, autojump_clock):
     driver, stub = await started(nursery)
     driver.effects.perform([Persist("row", b"1")])
-    with pytest.raises(MeshError, match="has not finished a write") as failure:
+    with pytest.raises(MeshError, match="does not finish its writes") as failure:
         await driver.wait_for_commits()
     assert failure.value.code == "not-stored"
-    assert driver.node.is_sick
+    assert driver.node.cluster.own_disk.is_sick
     stub.gate.set()
-    await driver.wait_until(lambda: not driver.node.is_sick, within_s=5)
-    assert not driver.node.is_sick
+    await driver.wait_until(lambda: not driver.node.cluster.own_disk.is_sick, within_s=5)
+    assert not driver.node.cluster.own_disk.is_sick
     assert driver.store_blocked is None
 
 
@@ -77,7 +77,7 @@ async def test_only_a_disk_in_use_is_probed(nursery, autojump_clock, monkeypatch
     free_bytes = 0
     driver.effects.perform([Persist("row", b"1")])
     await trio.sleep(3)
-    assert driver.node.is_sick
+    assert driver.node.cluster.own_disk.is_sick
     assert driver.store_blocked is None
 
 

@@ -146,7 +146,7 @@ def test_slow_disks_on_all_nodes_lose_no_shard(commit_s):
     submit(world, on=("b", "c"), shards=4, estimate_s=20.0, guardians=3)
     seconds_until_completed(world)
     assert len(reports(world, "offered")) == 4
-    assert not any(host.node.is_sick for host in world.hosts.values())
+    assert not any(host.node.cluster.own_disk.is_sick for host in world.hosts.values())
 
 
 @pytest.mark.long

@@ -113,7 +113,7 @@ def test_a_modelled_request_ends_with_the_cause(how):
     with Simulation(PAIR | {"timeline": timeline}) as mesh:
         mesh.run_for("30s")
         warnings = " ".join(mesh.finish().warnings)
-    assert "not-stored: the disk of a" in warnings
+    assert "not-stored: on a, " in warnings
 
 
 def test_a_crash_at_the_end_of_a_stall_loses_what_waited():

@@ -17,7 +17,6 @@ from meshd.core import (
     Persist,
     RoutesChanged,
     Started,
-    StoreChanged,
     TimerFired,
 )
 from meshd.core.refusals import refusal
@@ -42,8 +41,7 @@ class Letters:
         self.outbox = LetterOutbox(me, router, cluster, rng)
         self.mailbox = Mailbox(cluster.steady)
         self._clocks = cluster.clocks
-        self._blocked = ""
-        """Error code for why the store cannot accept incoming letters at present; "" if it can."""
+        self._disk = cluster.own_disk
         self._receipts = ReceiptSender(me, router, cluster, rng)
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -69,9 +67,6 @@ class Letters:
             case PayloadLost():
                 self._receipts.on_packet_lost(event)
                 return self.outbox.on_packet_lost(event, now) if event.port == LETTER_PORT else []
-            case StoreChanged(code=code):
-                self._blocked = code
-                return []
             case RoutesChanged():
                 return self.outbox.on_routes_changed(now) + self._receipts.on_routes_changed(now)
             case _:
@@ -90,7 +85,7 @@ class Letters:
         if isinstance(message, Receipt):
             return self.outbox.on_receipt(arrived.source, message, now)
         assert isinstance(message, Letter)
-        code = self._blocked
+        code = self._disk.code
         effects = list[Effect]()
         if not code:
             ahead_ns = self._clocks.ahead_ns(arrived.source)

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from meshd.cluster.cluster import Cluster
+from meshd.cluster.disk_faults import DISK_FAULTS
 from meshd.core import (
     ClockMeasured,
     Effect,
@@ -82,14 +83,6 @@ INCIDENTS = (
 NOTED = frozenset((*INCIDENTS, EXPIRED, "clock-differs"))
 """The codes of the notes that a node passes to `Health`, as `ProblemNoted`."""
 
-_BLOCKED = {
-    "disk-full": "the disk is full, so no new work can be stored",
-    "store-locked": "another program has locked the database, so nothing can be stored",
-    "store-stalled": "the disk does not finish its writes, so nothing can be stored",
-    "store-unavailable": "the database cannot be used for now, so nothing can be stored",
-}
-"""The description of each reason for which commits can be blocked."""
-
 
 class Health(DeadlineReporter):
     """Reports this node's problems to the mesh, and keeps what is known of other nodes' problems.
@@ -127,7 +120,6 @@ class Health(DeadlineReporter):
         self._reporter = Reporter(self._me, router, gossip)
         self._links: set[NodeId] = set()
         self._room_problems: list[tuple[str, str]] = []
-        self._is_blocked = False
         self._is_urged = False
         """Whether the next review publishes a report, regardless of the backoff."""
         self._review_at: Instant | None = None
@@ -226,9 +218,7 @@ class Health(DeadlineReporter):
             case ProblemNoted(note=note):
                 self._on_note(note, now)
             case StoreChanged(code=code):
-                self._is_blocked = bool(code)
-                detail = _BLOCKED.get(code, "nothing can be stored")
-                self._own.set("commits", [(code, detail)] if code else [], now)
+                self._own.set("commits", [(code, _describe_disk(code))] if code else [], now)
             case TrustRevoked(node=node) if self._trust.is_revoked(node):
                 self._others.forget(node)
             case NodeForgotten(node=node) if self._is_satellite(self._me):
@@ -298,7 +288,8 @@ class Health(DeadlineReporter):
         While commits are blocked, the statements that open a link may wait behind one.
         """
         is_pass = is_first or (self._is_satellite(self._me) and not self._is_satellite(node))
-        self._is_urged |= self._is_blocked or (is_pass and self._report(now) != self.published)
+        is_sick = self._cluster.own_disk.is_sick
+        self._is_urged |= is_sick or (is_pass and self._report(now) != self.published)
         self._review_by(now)
 
     def _compare_clocks(self, peer: NodeId, ahead_ns: Duration, now: Instant) -> bool:
@@ -433,7 +424,7 @@ class Health(DeadlineReporter):
             self._review_by(self._sweep_at)
         if (expiry := self._own.next_expiry()) is not None:
             self._review_by(max(expiry, now + GATHER_NS))
-        if self._is_blocked:  # Rows would only pile up in memory.
+        if self._cluster.own_disk.is_sick:  # Rows would only pile up in memory.
             return effects
         is_kept = not self._is_satellite(self._me)
         return [*effects, *self._own.save(), *self._others.save(is_kept=is_kept)]
@@ -469,3 +460,11 @@ def _describe_offset(ahead_ns: Duration, other: str) -> str:
     name, unit_ns = next((each for each in units if abs(ahead_ns) >= 3 * each[1]), units[-1])
     side = "ahead of" if ahead_ns > 0 else "behind"
     return f"the clock is {abs(ahead_ns) / unit_ns:,.0f} {name} {side} that of {other}"
+
+
+def _describe_disk(code: str) -> str:
+    """Return the detail of the problem that a sick disk reports."""
+    if code not in DISK_FAULTS:
+        return "nothing can be stored"
+    blocked = "no new work" if code == "disk-full" else "nothing"
+    return f"{DISK_FAULTS[code].symptom}, so {blocked} can be stored"

@@ -266,7 +266,7 @@ def _await_turn(context: RequestContext, service: Service, request: CallService)
     yield from services.ask(context, AskService(name, request.id, request.text))
     if not (yield WaitUntil(lambda: request.id in service.outcomes, request.wait_s)):
         why = services.local_status(context, service).message
-        if context.node.cluster.directory.is_sick(context.me):  # Rows may still fit in the reserve.
+        if context.node.cluster.own_disk.is_sick:  # Rows may still fit in the reserve.
             why = "this node cannot store the new state on its disk; see meshd status"
         message = f"{name} did not answer within {request.wait_s:g} s"
         message += " (the request may still be processed)"

@@ -456,7 +456,7 @@ class Scheduler:
         if is_start:
             return effects  # No beacon yet: the node's presence comes first and reports it as idle.
         # On a sick disk, the write would hold back every report that follows it.
-        row = None if self.runner.admission.disk_refusal else self.runner.supply.row(now)
+        row = None if self._cluster.own_disk.refusal else self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW.prefix, row)]
         return [*persisted, *effects, *self.stealing.review(now), *self._beacon(now)]
 
@@ -548,8 +548,8 @@ class Scheduler:
             case DrainChanged(drained=drained):
                 self.runner.set_draining(drained)
                 return []
-            case StoreChanged(code=code):
-                return self.runner.on_store_changed(code, now)
+            case StoreChanged():
+                return self.runner.on_store_changed(now)
             case OutagesChanged():
                 return self.runner.on_outages_changed(now)
             case ReplicaLoadChanged() | ResidentLoadChanged():

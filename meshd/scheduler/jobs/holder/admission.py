@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from meshd.core.storage import STORE_FAILED
+from meshd.cluster.own_disk import OwnDisk
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.ownership import trusts_others
@@ -86,24 +86,20 @@ class ShardAdmission:
         trust: Trust,
         held: Mapping[Lease, HeldShard],
         schedule: SlotSchedule[Lease],
+        disk: OwnDisk,
     ) -> None:
         self._me = me
         self._policy = policy
         self._trust = trust
         self._held = held
         self._schedule = schedule
+        self._disk = disk
         self.is_draining = False
-        self.disk_refusal = ""
-        """The code with which the node declines work while its disk is sick, or ""."""
 
     @property
     def closure(self) -> str:
         """The code with which the node declines all work for the time being, or ""."""
-        return "draining" if self.is_draining else self.disk_refusal
-
-    def on_store_changed(self, code: str) -> None:
-        """Decline work while the disk is sick, with a code that every release takes as passing."""
-        self.disk_refusal = code if code in ("", "disk-full") else STORE_FAILED
+        return "draining" if self.is_draining else self._disk.refusal
 
     def decide(
         self, scheduler: NodeId, kind: str, declared: Size, task: SlotTask

@@ -56,6 +56,7 @@ class BesideCommands:
     ) -> None:
         self._me = context.me
         self._directory = context.cluster.directory
+        self._disk = context.cluster.own_disk
         self._policy = policy
         self._trust = trust
         self._admission = admission
@@ -83,8 +84,8 @@ class BesideCommands:
             return Decline(*lease, code)
         if any(job == offer.job for job, _, _ in self._held):
             return Decline(*lease, "job-id-taken")
-        if self._admission.disk_refusal not in ("", "disk-full"):
-            return Decline(*lease, self._admission.disk_refusal)
+        if self._disk.refusal not in ("", "disk-full"):
+            return Decline(*lease, self._disk.refusal)
         busy = sum(shard.state is not RunState.DONE for shard in self._shards())
         if busy >= COMMANDS_MAX or len(self._held) >= HELD_MAX:
             return Decline(*lease, "queue-full")

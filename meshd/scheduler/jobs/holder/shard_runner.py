@@ -139,7 +139,8 @@ class ShardRunner:
         """The latest leases that were returned, perhaps within the event that accepted them."""
         self.held: dict[Lease, HeldShard] = {}
         self.schedule = SlotSchedule[Lease](policy.slots, policy.speed, policy.memory_mb)
-        self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule)
+        self._disk = context.cluster.own_disk
+        self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule, self._disk)
         self.recalls = Recalls(self.admission, self.held)
         self.beside = BesideCommands(context, policy, trust, self.admission, self.held)
         self._runs: dict[str, HeldShard] = {}
@@ -562,12 +563,11 @@ class ShardRunner:
                 effects += self._drop(lease, now)
         return effects
 
-    def on_store_changed(self, code: str, now: Instant) -> list[Effect]:
+    def on_store_changed(self, now: Instant) -> list[Effect]:
         """Hand back the shards that have not begun if the disk is sick. Running ones go on."""
-        self.admission.on_store_changed(code)
-        waiting = (RunState.FETCHING, RunState.QUEUED) if code else ()
+        refusal = self._disk.refusal
+        waiting = (RunState.FETCHING, RunState.QUEUED) if refusal else ()
         leases = [lease for lease, shard in self.held.items() if shard.state in waiting]
-        refusal = self.admission.disk_refusal
         return [effect for lease in leases for effect in self._hand_back(lease, refusal, now)]
 
     def is_running(self, run: str) -> bool:

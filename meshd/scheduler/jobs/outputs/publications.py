@@ -372,7 +372,7 @@ class Publications(DeadlineReporter):
         shard = self._scheduler.runner.held.get(made.lease)
         if shard is None:  # It has been adopted, and the new leader will ask again.
             return []
-        if code := self._scheduler.runner.admission.disk_refusal:
+        if code := self._cluster.own_disk.refusal:
             sick = OutputRefusal(code, "its node cannot write to its disk", is_temporary=True)
             return [self._refuse(made, shard.scheduler, sick, now)]
         guardians = tuple(dict.fromkeys((shard.scheduler, *shard.offer.guardians)))
