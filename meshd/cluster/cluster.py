@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.cluster.clocks import ClockOffsets
+from meshd.cluster.conditions import BARRED_BY, NodeCondition, Role
 from meshd.cluster.directory import Directory
 from meshd.cluster.local_health import LocalHealth
 from meshd.cluster.outages import Outages
 from meshd.cluster.own_disk import OwnDisk
 from meshd.cluster.steady_clock import SteadyClock
 from meshd.orbits.geometry import Geometry, PlanGeometry
-from protocols.types import NodeId
+from protocols.types import Instant, NodeId
 
 
 class Cluster:
@@ -37,3 +38,29 @@ class Cluster:
     def geometry(self) -> Geometry:
         """The places of the constellation's sites. It is replaced whenever the contact plan is."""
         return self.directory.geometry
+
+    def obstacle(
+        self, node: NodeId, role: Role, now: Instant | None = None
+    ) -> NodeCondition | None:
+        """Return the first condition that bars a node from a role, or None if none does.
+
+        Args:
+            now: The time. Without it, a retirement that is still ahead does not count.
+        """
+        for condition in BARRED_BY[role]:
+            if self._has(node, condition, now):
+                return condition
+        return None
+
+    def conditions(self, node: NodeId, now: Instant | None = None) -> set[NodeCondition]:
+        """Return all conditions of a node, for code that ranks or describes nodes."""
+        return {each for each in NodeCondition if self._has(node, each, now)}
+
+    def _has(self, node: NodeId, condition: NodeCondition, now: Instant | None) -> bool:
+        rule = condition.rule
+        if rule.is_planned is not None:
+            return rule.is_planned(self.outages, node, now)
+        if rule.verdict:
+            verdicts = self.directory.verdicts
+            return node in verdicts and verdicts[node] == rule.verdict
+        return node in self.directory.announced[condition]

@@ -9,21 +9,19 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import lru_cache
 from typing import NamedTuple
 
+from meshd.cluster.conditions import ANNOUNCED, BARRED_BY, NodeCondition, Role, announced_in
 from meshd.cluster.node_index import LayeredMap, recency
 from meshd.cluster.node_sites import NodeSites
 from meshd.core import LinkLost, LinkReady
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
 from meshd.orbits.geometry import Geometry
 from protocols.abilities import Ability
-from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE, SHARED, SICK, commit_s_in
+from protocols.features import OLDEST_PEER, SHARED, commit_s_in
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget, budget_in
 from protocols.types import SECOND, Duration, Instant, NodeId
-
-RUNS_TOO_OLD_RELEASE = f"runs a release older than {OLDEST_PEER_RELEASE}"
-"""The words that follow the name of a node in a message, if `Directory.is_too_old` holds."""
 
 
 class Directory:
@@ -39,6 +37,10 @@ class Directory:
         self.tags = TagDirectory(me)
         self.verdicts: dict[NodeId, str] = {}
         """The verdict, "suspect" or "gone", on each node that is not considered alive."""
+        self.announced = dict(announced_in(EMPTY_ROSTER))
+        """The members whose latest presence announces each condition."""
+        self.drained: frozenset[NodeId] = frozenset()
+        """The members that announce a drain. A route may begin or end there, but not pass."""
         self.left: set[NodeId] = set()
         """The nodes that count as gone because they have left. Only messages tell them apart."""
         self.grew_at: Instant = 0
@@ -61,6 +63,8 @@ class Directory:
         self._sites = SiteDirectory(self.members, roster)
         for member in others:
             self._sites.update(member, roster.members.get(member.node))
+        self.announced = dict(announced_in(roster))
+        self._parse_conditions(self.unlisted)
 
     def update(self, member: Member) -> bool:
         """Record a node's presence, and return whether it changes the node's details or site."""
@@ -78,6 +82,8 @@ class Directory:
         self._commit_s.pop(member.node, None)
         if commit_s := commit_s_in(member.presence.features):
             self._commit_s[member.node] = commit_s
+        if not same:
+            self._parse_conditions((member.node,))
         return not same
 
     def remove(self, node: NodeId) -> None:
@@ -85,6 +91,18 @@ class Directory:
         member = self.unlisted.pop(node, None)
         if member is not None:
             self._sites.remove(member)
+            self._parse_conditions((node,))
+
+    def _parse_conditions(self, nodes: Iterable[NodeId]) -> None:
+        """Bring `announced` up to date with the presences of some nodes, or with their lack."""
+        announced = self.announced
+        for node in nodes:
+            member = self.members.get(node)
+            for condition, holds in ANNOUNCED.items():
+                is_held = member is not None and holds(member.presence.features)
+                if is_held != (node in announced[condition]):
+                    announced[condition] ^= {node}
+        self.drained = announced[NodeCondition.DRAINED]
 
     def on_link(self, event: LinkReady | LinkLost) -> None:
         """Keep the budget from a neighbour's hello for as long as its link is up."""
@@ -158,8 +176,7 @@ class Directory:
 
     def is_too_old(self, node: NodeId) -> bool:
         """Return whether a node is known to run a release that is too old to get any work."""
-        member = self.members.get(node)
-        return member is not None and OLDEST_PEER not in member.presence.features
+        return node in self.announced[NodeCondition.TOO_OLD]
 
     def supports(self, node: NodeId, ability: Ability) -> bool:
         """Return whether a node has an ability. An unknown node has those that are assumed."""
@@ -168,8 +185,14 @@ class Directory:
 
     def is_sick(self, node: NodeId) -> bool:
         """Return whether a node has announced that its disk is full, locked or stalled."""
-        member = self.members.get(node)
-        return member is not None and SICK in member.presence.features
+        return node in self.announced[NodeCondition.SICK]
+
+    def announced_obstacle(self, node: NodeId, role: Role) -> NodeCondition | None:
+        """Return the same as `Cluster.obstacle`, but only what lasts until the next presence."""
+        for condition in BARRED_BY[role]:
+            if condition in self.announced and node in self.announced[condition]:
+                return condition
+        return None
 
     def commit_delay_ns(self, node: NodeId) -> Duration:
         """Return the real time that slow disks add to a request to a node and to its reply.

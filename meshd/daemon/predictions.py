@@ -170,7 +170,7 @@ class Predictions(ABC):
     def _why_drained(self, source: NodeId, target: NodeId, at: Instant) -> str:
         """Name the drained nodes that block the route between two nodes, or return "" if none."""
         route = self._router.predict(source, target, at, through_drained=True)
-        drained = self._router.drained.intersection(route.path[1:-1] if route else ())
+        drained = self._cluster.directory.drained.intersection(route.path[1:-1] if route else ())
         names = ", ".join(sorted(map(self._names.name_of, drained)))
         return names and f"a drained node relays no packets; run `meshd undrain` on {names}"
 
@@ -473,7 +473,7 @@ class LatticePredictions(Predictions):
 
     def _drained_relays(self, ends: Pair) -> list[int]:
         """Return the sites of the known drained nodes, except for the two ends of a route."""
-        sites = map(self._cluster.directory.site, self._router.drained)
+        sites = map(self._cluster.directory.site, self._cluster.directory.drained)
         return sorted(site for site in sites if site is not None and site not in ends)
 
     def _nodes_with_known_path(self, ends: RouteEnds, at: Instant) -> tuple[NodeId, NodeId] | None:

@@ -161,7 +161,7 @@ class LatticeRouter(Router):
             case Started(rows=rows):
                 self.node_sites.restore(rows)
             case StatementAccepted(author=author, body=Presence()) if (
-                author in self._ready or author in self.drained
+                author in self._ready or author in self.directory.drained
             ):
                 self.paths.forget_failures()
             case PathFound():
@@ -344,7 +344,7 @@ class LatticeRouter(Router):
             raise InputError("unknown-node", f"{packet.destination} is not at this site any more")
         dead = tuple((self.address_of(a), self.address_of(b)) for a, b in packet.dead)
         for address in packet.route[here + 1 : here + 2]:
-            if self.drained and self._crosses_drained(packet.route[here : here + 3]):
+            if self.directory.drained and self._crosses_drained(packet.route[here : here + 3]):
                 break
             if self.node_of(address) in self._ready and (self._address, address) not in dead:
                 if dead != packet.dead:
@@ -381,10 +381,10 @@ class LatticeRouter(Router):
     def _cached_path(self, target: NodeId, dead: DeadLinks, at: Instant) -> Sequence[NodeId] | None:
         """Look a path up like `PathCache.get`, but disregard one whose relay has been drained."""
         path = self.paths.get((target, dead), at)
-        return None if path and self.drained and self._crosses_drained(path) else path
+        return None if path and self.directory.drained and self._crosses_drained(path) else path
 
     def _crosses_drained(self, addresses: Sequence[NodeId]) -> bool:
-        return not self.drained.isdisjoint(map(self.node_of, addresses[1:-1]))
+        return not self.directory.drained.isdisjoint(map(self.node_of, addresses[1:-1]))
 
     def _repair(self, packet: RoutedPacket, now: Instant) -> Routing:
         """Replace the rest of a packet's path, or request the search that this needs."""
@@ -417,7 +417,7 @@ class LatticeRouter(Router):
         target = [packet.target] if addressed_site(packet.target) in sites else []
         here = len(packet.hops) - 1
         addresses = dict.fromkeys((*peers, *target, *packet.route[here + 1 : here + 2]))
-        usable = self._ready.keys() - (self.drained - {self.node_of(packet.target)})
+        usable = self._ready.keys() - (self.directory.drained - {self.node_of(packet.target)})
         links = ((self._address, a) for a in addresses if self.node_of(a) not in usable)
         return tuple(link for link in links if link not in packet.dead)
 
@@ -432,7 +432,7 @@ class LatticeRouter(Router):
             return []
         pairs = map(self._sites_of, (*dead, *self._down_links()))
         links = sorted({(min(pair), max(pair)) for pair in pairs if len(set(pair)) == 2})
-        drained = self.drained - {self._me, self.node_of(address)}
+        drained = self.directory.drained - {self._me, self.node_of(address)}
         gone = self._sites_of(drained.union(self._gone()))
         return [FindPath(number, self._site, target, now, tuple(links), gone, exits, self.liveness)]
 
@@ -530,7 +530,7 @@ class LatticeRouter(Router):
         self, root: NodeId, at: Instant, dead: DeadLinks = (), *, through_drained: bool = False
     ) -> LazyTree:
         snapshot = self._snapshot_at(at)
-        drained = frozenset() if through_drained else self.drained
+        drained = frozenset() if through_drained else self.directory.drained
         tree = snapshot.trees.get((root, dead, drained))
         if tree is None:
             avoided = {(self.node_of(a), self.node_of(b)) for a, b in dead}

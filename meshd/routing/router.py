@@ -18,7 +18,6 @@ from typing import ClassVar, NamedTuple, TypeAlias
 import msgspec
 
 from meshd.cluster.cluster import Cluster
-from meshd.cluster.drained_nodes import drained_among, drained_in
 from meshd.cluster.node_index import NodeIndex, index_roster, pairs_of
 from meshd.cluster.retirements import departures_of
 from meshd.cluster.tolerances import Tolerance
@@ -150,8 +149,6 @@ class Router(ABC):
         self._loaded_plan: ContactPlan | None = None
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
-        self.drained: frozenset[NodeId] = frozenset()
-        """The members that have announced a drain. A route may begin or end there, but not pass."""
         self._link_states = LinkStates(me, self.contact_end)
         self._thin_links: dict[tuple[NodeId, NodeId], int] | None = None
         self._retired: tuple[RetiredSite, ...] = ()
@@ -189,7 +186,6 @@ class Router(ABC):
                 self._retired = sites
             case RosterLoaded(roster=roster):
                 self.directory.load_roster(roster)
-                self.drained = drained_among(self.directory, self.drained | drained_in(roster))
             case StatementAccepted(author=author, body=Presence() as presence):
                 if not self._learn(Member(author, presence, event.issued_at), now):
                     return []
@@ -226,7 +222,6 @@ class Router(ABC):
     def _remove_member(self, node: NodeId, now: Instant) -> list[Effect]:
         site = self.directory.site(node)
         self.directory.remove(node)
-        self._review_drain(node)
         self._link_states.reported.pop(node, None)
         self._pass_reports.update(node, PassReport(()), now)
         if self.plan is None or site is None:
@@ -273,13 +268,7 @@ class Router(ABC):
         """Record a node's presence, and return whether it changes the node's details or site."""
         if member.node not in self.directory.members:
             self.directory.grew_at = now
-        is_changed = self.directory.update(member)
-        if is_changed:
-            self._review_drain(member.node)
-        return is_changed
-
-    def _review_drain(self, node: NodeId) -> None:
-        self.drained = (self.drained - {node}) | drained_among(self.directory, (node,))
+        return self.directory.update(member)
 
     def _update_plan(self, event: PlanLoaded | OutagesChanged, now: Instant) -> None:
         """Apply the known outages to the contact plan that was loaded last."""
@@ -373,7 +362,7 @@ class Router(ABC):
                 absent=index.absent.union(gone),
                 dead=frozenset(pairs_of(vertex, self._down_links())),
                 standing=standing,
-                drained=frozenset(vertex[node] for node in self.drained).difference(gone),
+                drained=frozenset(vertex[node] for node in self.directory.drained).difference(gone),
                 vacant=index.absent,
             )
         return self._overlay
@@ -407,7 +396,9 @@ class Router(ABC):
     @property
     def has_failures(self) -> bool:
         """Whether routes avoid a node that is gone or drained, or a link differs from the plan."""
-        return bool(self.directory.gone or self.drained or self.corrections or self._down_links())
+        return bool(
+            self.directory.gone or self.directory.drained or self.corrections or self._down_links()
+        )
 
     def is_reported_down(self, node: NodeId) -> bool:
         """Return whether another node reports that its planned link to `node` has failed."""
@@ -439,7 +430,7 @@ class Router(ABC):
 
     def is_behind_drain(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has no route now, but would have one if every drain ended."""
-        if not self.drained or self.predict(self._me, node, now):
+        if not self.directory.drained or self.predict(self._me, node, now):
             return False
         return self.predict(self._me, node, now, through_drained=True) is not None
 

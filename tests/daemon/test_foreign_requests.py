@@ -73,7 +73,7 @@ async def test_another_operator_cannot_stop_our_model(two_operators, monkeypatch
     stopped = replace(group.term, controller=c.context.me, standbys=(), is_stopped=True)
     ours.on_control_state(c.context.me, ControlState(stopped, is_reply=False))
     assert "digits" in ours.kept
-    monkeypatch.setattr(ours.groups.coverage_reader, "is_drained", a.context.me.__eq__)
+    monkeypatch.setattr(ours.groups.coverage_reader, "can_control", a.context.me.__ne__)
     await until(lambda: "digits" in theirs.kept)
     with pytest.raises(MeshError, match="ask that operator to stop it"):
         theirs.stop("digits")

@@ -82,7 +82,7 @@ def test_a_node_behind_a_drain_is_told_apart_from_one_that_is_cut_off() -> None:
     assert router.is_behind_drain(C, T0)
     assert not router.predicts_gap(C, T0)
     router.handle(NodeForgotten(B), T0)
-    assert not router.drained
+    assert not router.cluster.directory.drained
     assert not router.is_behind_drain(C, T0)
 
 

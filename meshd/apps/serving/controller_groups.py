@@ -290,7 +290,7 @@ class _MeshView:
         return self.coverage_reader.rules(self.deployment.constraints or ModelConstraints(), ())
 
     def may_control(self) -> bool:
-        if self.coverage_reader.is_drained(self.context.me):
+        if not self.coverage_reader.can_control(self.context.me):
             return False
         running = self.controllers.get(self.deployment.spec.name)
         if running is None:

@@ -24,7 +24,7 @@ from meshd.apps.serving.model_names import MODELS_FILE, MODELS_MAX, published_mo
 from meshd.apps.serving.name_conflicts import NameConflicts
 from meshd.apps.serving.schema import ClientRow, HandOverRow, ReplicaRow, ServedModel, ServeRequest
 from meshd.apps.serving.summaries import summarize
-from meshd.cluster.directory import RUNS_TOO_OLD_RELEASE
+from meshd.cluster.conditions import NodeCondition
 from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
@@ -227,8 +227,8 @@ class ModelControllers:
         self.places(request)
         for node in map(context.names.find, request.on):
             if context.node.cluster.directory.is_too_old(node):
-                message = f"{context.names.name_of(node)} {RUNS_TOO_OLD_RELEASE}"
-                raise MeshError("node-too-old", f"{message}; upgrade it, or leave it out")
+                message = f"{context.names.name_of(node)}: {NodeCondition.TOO_OLD.sentence}"
+                raise MeshError("node-too-old", f"{message}; until then, leave it out")
             self._messenger.streams.check_node(node)
         self._check_hosts(request)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from meshd.base.names import did_you_mean, matching_models
+from meshd.cluster.conditions import NodeCondition
 from meshd.daemon.context import DaemonContext
 from protocols.errors import NotFound
 from protocols.features import MODEL, MODEL_NAME_MAX
@@ -46,10 +47,8 @@ def published_models(context: DaemonContext) -> list[PublishedModel]:
 
 def _is_doubtful(context: DaemonContext, node: NodeId) -> bool:
     """Return whether another node is suspected, dead or in an outage, so its news may be stale."""
-    cluster = context.node.cluster
-    return node != context.me and (
-        node in cluster.directory.suspects or cluster.outages.is_leaving(node)
-    )
+    doubtful = {NodeCondition.SUSPECTED, NodeCondition.GONE, NodeCondition.LEAVING}
+    return node != context.me and bool(doubtful & context.node.cluster.conditions(node))
 
 
 def _advertised(context: DaemonContext) -> list[PublishedModel]:

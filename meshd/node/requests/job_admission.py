@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from meshd.base.distribution import RUNTIME_PACKAGES
 from meshd.base.names import some_names
-from meshd.cluster.directory import RUNS_TOO_OLD_RELEASE
+from meshd.cluster.conditions import NodeCondition, Role
 from meshd.node.requests.beside import node_for_command
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_following import with_predecessor
@@ -44,7 +44,6 @@ from meshd.scheduler.placement.job_keys import beside_faults, check_keys
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import MALFORMED, InputError, MeshError
 from protocols.features import (
-    DRAINED,
     HOST_NETWORK,
     accelerators_in,
     best_first,
@@ -248,14 +247,15 @@ def absence_warnings(context: RequestContext, spec: JobSpec, nodes: list[NodeId]
 
 
 def _check_named_nodes(context: RequestContext, spec: JobSpec) -> None:
-    """Raise "no-candidates" if a job's sink, or a node that it names, is too old to get work."""
-    directory = context.node.cluster.directory
-    if spec.sink is not None and directory.is_too_old(spec.sink):
-        message = f"the sink {context.names.name_of(spec.sink)} {RUNS_TOO_OLD_RELEASE}"
-        raise MeshError("no-candidates", f"{message}; upgrade it, or choose another sink")
-    for node in filter(directory.is_too_old, spec.placement.nodes):
-        message = f"{context.names.name_of(node)} {RUNS_TOO_OLD_RELEASE}"
-        raise MeshError("no-candidates", f"{message}; upgrade it, or leave it out")
+    """Raise "no-candidates" if a job's sink, or a node that it names, is barred from that role."""
+    cluster = context.node.cluster
+    if spec.sink is not None and (obstacle := cluster.obstacle(spec.sink, Role.SINK)):
+        message = f"the sink {context.names.name_of(spec.sink)}: {obstacle.sentence}"
+        raise MeshError("no-candidates", f"{message}; until then, choose another sink")
+    for node in spec.placement.nodes:
+        if obstacle := cluster.obstacle(node, Role.JOB_NODE):
+            message = f"{context.names.name_of(node)}: {obstacle.sentence}"
+            raise MeshError("no-candidates", f"{message}; until then, leave it out")
 
 
 def _check_network(context: RequestContext, spec: JobSpec, beacons: dict[NodeId, Beacon]) -> None:
@@ -361,9 +361,10 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
 
 def lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
     """Say which setting keeps a node from running a kind of work for this node, or return ""."""
-    member = context.node.cluster.directory.members.get(node)
+    directory = context.node.cluster.directory
+    member = directory.members.get(node)
     idle = context.node.scheduler.loads.idle_beacon(node)
-    if member is None or idle is None or DRAINED in member.presence.features:
+    if member is None or idle is None or node in directory.drained:
         return ""
     is_own = node == context.me and kind in context.node.config.work.kinds
     if offers_kind(idle, kind, is_own=is_own):
@@ -408,7 +409,7 @@ def _example_refusal(
     if node in refused:
         reason = refused[node]
     elif node in drained_nodes(context):
-        reason = "it is drained; meshd undrain on that node ends this"
+        reason = NodeCondition.DRAINED.sentence
     else:
         reason = "it has no slots, or accepts no jobs of other nodes"
     return f"{context.names.name_of(node)}: {reason}"
@@ -505,7 +506,6 @@ def drained_nodes(context: RequestContext) -> set[NodeId]:
     node = context.node
     return {
         member
-        for member, known in node.cluster.directory.members.items()
-        if DRAINED in known.presence.features
-        and node.membership.verdict(member) not in ("left", "gone")
+        for member in sorted(node.cluster.directory.drained)
+        if node.membership.verdict(member) not in ("left", "gone")
     }

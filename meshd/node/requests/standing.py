@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.base.names import some_names
-from meshd.cluster.directory import RUNS_TOO_OLD_RELEASE
+from meshd.cluster.conditions import Role
 from meshd.core import (
     StandingJobRemoved,
     StandingJobStopped,
@@ -167,8 +167,8 @@ def _check_releases(context: RequestContext, nodes: tuple[NodeId, ...], spec: Jo
             if spec.image
             else ""
         )
-        if context.node.cluster.directory.is_too_old(node):
-            why = f"it {RUNS_TOO_OLD_RELEASE}; upgrade it, or leave it out"
+        if obstacle := context.node.cluster.obstacle(node, Role.STANDING_MEMBER):
+            why = f"{obstacle.sentence}; until then, leave it out"
         elif not context.node.cluster.directory.knows(node):
             why = "its presence is not known here"
         elif lacking := missing_features(context.node.cluster, node, features_of(spec)):

@@ -98,7 +98,6 @@ from meshd.scheduler.zones.directory import ZoneDirectory
 from protocols.certificate import CertificateRevocation, Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
-from protocols.features import SICK
 from protocols.job import (
     STILL_FETCHING,
     Accept,
@@ -698,7 +697,8 @@ class Scheduler:
                 self.loads.set_idle_beacon(author, presence.idle, issued_at)
                 self.runner.renewals.review_quiet(now)
                 self._review_idle(now)
-                effects = self.runner.on_presence(author, now, is_sick=SICK in presence.features)
+                is_sick = self._cluster.directory.is_sick(author)
+                effects = self.runner.on_presence(author, now, is_sick=is_sick)
         self.runner.beacon_publisher.set_known(self.loads.idle_beacon(self._me))
         return effects
 

@@ -14,12 +14,13 @@ from itertools import islice
 from typing import TypeAlias
 
 from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import Role
 from meshd.cluster.outages import FOREVER
 from meshd.orbits.geometry import is_sunlit
 from meshd.orbits.sky.regions import SUNLIT, find_region
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
@@ -214,8 +215,9 @@ class PlacementConstraints:
                 yield lambda node, start, end: "its position is unknown: no orbits are loaded"
 
     def _release(self, node: NodeId, start: Instant, end: Instant) -> str:
-        """Check that a node is not too old. `LoadTable` never lists such a node as a candidate."""
-        return TOO_OLD if self._cluster.directory.is_too_old(node) else ""
+        """Check that no condition, such as too old a release, keeps jobs from using a node."""
+        obstacle = self._cluster.directory.announced_obstacle(node, Role.JOB_NODE)
+        return obstacle.sentence if obstacle else ""
 
     def _slots(self, limits: Limits, node: NodeId, start: Instant, end: Instant) -> str:
         """Check that a node has as many slots as a shard has cores."""
@@ -251,7 +253,7 @@ class PlacementConstraints:
             if memory_in(member.presence.features).size_mb >= work.limits.reservation_mb
             and (idle := member.presence.idle) is not None
             and offers_kind(idle, work.kind, is_own=node == directory.me)
-            and not (directory.is_gone(node) or directory.is_too_old(node))
+            and not (directory.is_gone(node) or directory.announced_obstacle(node, Role.JOB_NODE))
             and not (needs_orbit and directory.satellite(node) is None)
             and not _first_reason(checks, node, 0, 0)
         )

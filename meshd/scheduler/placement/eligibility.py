@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from protocols.features import OLDEST_PEER_RELEASE
 from protocols.record import Beacon
 from protocols.types import Instant, NodeId
-
-TOO_OLD = f"its release of meshd is older than {OLDEST_PEER_RELEASE}, so it must be upgraded"
-"""The reason why a node that is too old gets no work."""
 
 
 class FailedNodes(Collection[NodeId]):

@@ -15,6 +15,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import Role
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.core.roster import Roster
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, LAST
@@ -27,7 +28,7 @@ from meshd.scheduler.placement.candidates import (
     DelayBetween,
     Longs,
 )
-from meshd.scheduler.placement.eligibility import TOO_OLD, offers_kind
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.horizon import LoadHorizon
@@ -476,7 +477,9 @@ class LoadTable:
     def candidate(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> Candidate | None:
         """Return `node` as a candidate for work of `kind`, or None if it may not get that work."""
         found = self.assess(node, self._delays_for(kind, sink, now), now)
-        return None if isinstance(found, str) or node in self._cluster.directory.suspects else found
+        if isinstance(found, str) or self._cluster.obstacle(node, Role.SHARD_HOLDER):
+            return None
+        return found
 
     def voters(
         self, nodes: Sequence[NodeId], kind: str, sink: NodeId, now: Instant
@@ -553,8 +556,8 @@ class LoadTable:
         self, node: NodeId, beacon: Beacon, kind: str, now: Instant, *, checked: bool
     ) -> str:
         """Return why a node with this load gets no work of `kind`, or "" if it may."""
-        if self._cluster.directory.is_too_old(node):
-            return TOO_OLD
+        if obstacle := self._cluster.directory.announced_obstacle(node, Role.SHARD_HOLDER):
+            return obstacle.sentence
         if not offers_kind(beacon, kind, is_own=node == self._me and kind in self._own_kinds):
             return f"it does not run work of kind {kind!r}" if beacon.slots else "it takes no work"
         if not checked and not self.reputation.trusts(node, now):

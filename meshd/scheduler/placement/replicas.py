@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Set
 from typing import NamedTuple
 
 from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import Role
 from meshd.cluster.tolerances import STEADY
 from meshd.routing.route_cache import Delays
 from meshd.routing.route_rates import RouteRates
@@ -120,7 +121,7 @@ def _options(
             return
         if node in taken or node == me or not reports[node][0].kinds:
             continue
-        if node in directory.suspects or directory.is_too_old(node):
+        if cluster.obstacle(node, Role.GUARDIAN):
             continue
         if rates.slowest_bps(node, now) < REPLICA_RATE_MIN_BPS:
             continue

@@ -18,7 +18,6 @@ from meshd.cluster.directory import LatticeDirectory
 from meshd.orbits.contacts.coverage import Span
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.geometry import Geometry
-from protocols.features import DRAINED
 from protocols.jobspec import RegionSpec
 from protocols.types import MINUTE, SECOND, Instant, NodeId
 
@@ -94,12 +93,6 @@ def longest_stay(stays: Mapping[NodeId, Instant], taken: Container[NodeId] = ())
     """
     free = (node for node in stays if node not in taken)
     return min(free, key=lambda node: (-stays[node], node), default=None)
-
-
-def is_drained(cluster: Cluster, node: NodeId | None) -> bool:
-    """Return whether a node has announced that it takes no more work."""
-    member = None if node is None else cluster.directory.members.get(node)
-    return member is not None and DRAINED in member.presence.features
 
 
 class PassFinder:

@@ -13,7 +13,6 @@ from meshd.scheduler.placement.succession import (
     AHEAD_NS,
     PassFinder,
     PlacePasses,
-    is_drained,
 )
 from meshd.scheduler.services.service import (
     Service,
@@ -72,7 +71,7 @@ class TurnHosts:
     def why_left(self, service: Service, now: Instant) -> str:
         """Return the `Tenure.why` of a handover from a serving node on which no turn has failed."""
         node = service.row.node
-        if is_drained(self._cluster, node):
+        if node in self._cluster.directory.drained:
             return "draining"
         if self._meets_outage(service, node, now):
             return "outage"

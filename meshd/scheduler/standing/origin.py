@@ -11,6 +11,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 import protocols
+from meshd.cluster.conditions import Role
 from meshd.core import (
     BlobDamaged,
     BlobFailed,
@@ -280,7 +281,7 @@ class StandingOrigin:
         order = job.row.order
         if job.row.stopped:
             return StandingStop(order.job)
-        if self._cluster.directory.is_too_old(node):
+        if self._cluster.obstacle(node, Role.STANDING_MEMBER):
             return None
         order = replace(order, collected_through=job.members[node].row.collected_through)
         if self._cluster.directory.knows(node):

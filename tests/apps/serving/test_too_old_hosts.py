@@ -55,7 +55,7 @@ async def test_a_node_that_is_too_old_is_named_and_hosts_no_model(tmp_path: Path
         assert "get no work: old; they must be upgraded" in await output_of(doctor)
 
         package = package_onnx(DIGITS / "digits.onnx")
-        with pytest.raises(MeshError, match=r"old runs a release older than .*; upgrade it"):
+        with pytest.raises(MeshError, match=r"old: its release of meshd is older than .*upgraded"):
             await serve(station, package, "named", on=["old"])
         await serve(station, package, "digits", replicas=2)
         replicas = station.api.models.served_model("digits").replicas

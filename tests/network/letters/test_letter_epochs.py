@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 
 import protocols
 from meshd.client.receipts import await_receipt
 from meshd.core import LetterTaken, Persist
+from meshd.core.roster import Member
 from meshd.network.letters.mailbox import EPOCHS_MAX, EPOCHS_ROW
 from meshd.network.letters.restored import after_restore
 from protocols.errors import MeshError
 from protocols.features import OLDEST_PEER, V8
 from protocols.letter import STREAM_PASSED, Receipt
+from protocols.record import Presence
 from protocols.types import HOUR, SECOND, Instant, PacketId
 from tests.network.letters.letter_node import T0, A, B, LetterNode, letter_of
 
@@ -128,9 +128,7 @@ def test_numbers_that_may_have_been_used_go_to_no_earlier_release(feature: str, 
     deliver(a, b, "x")
     restore(a, a.rows)
     router = a.machine.outbox._router
-    router.cluster.directory.members[B] = SimpleNamespace(
-        presence=SimpleNamespace(features=(feature,))
-    )
+    router.cluster.directory.update(Member(B, Presence(B, "", (), features=(feature,)), 0))
     router.round_trip = lambda *_: None
     a.machine.outbox._is_thin = lambda *_: False
     assert deliver(a, b, "y") == code

@@ -6,6 +6,8 @@ from unittest.mock import AsyncMock
 
 import msgspec
 
+from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import NodeCondition
 from meshd.cluster.directory import Directory
 from meshd.core import JobRetried
 from meshd.core.answers import RequestRefusal
@@ -297,15 +299,15 @@ async def python_that_no_node_has(mesh):
     return await submit(mesh, python="3.99")
 
 
-@row("no-candidates", "upgrade it, or choose another sink")
+@row("no-candidates", "must be upgraded; until then, choose another sink")
 async def sink_that_is_too_old(mesh):
-    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
+    mesh.patch(Cluster, "obstacle", lambda *_: NodeCondition.TOO_OLD)
     return await submit(mesh, sink=mesh.id_of("a"))
 
 
-@row("no-candidates", "upgrade it, or leave it out")
+@row("no-candidates", "must be upgraded; until then, leave it out")
 async def job_on_a_node_that_is_too_old(mesh):
-    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
+    mesh.patch(Cluster, "obstacle", lambda *_: NodeCondition.TOO_OLD)
     return await submit(mesh, placement=PlacementSpec(nodes=(mesh.id_of("a"),)))
 
 

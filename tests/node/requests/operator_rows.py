@@ -6,7 +6,8 @@ from unittest.mock import Mock
 
 from msgspec import msgpack
 
-from meshd.cluster.directory import Directory
+from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import NodeCondition
 from meshd.core.operator_requests import (
     AskService,
     CancelOutages,
@@ -117,9 +118,9 @@ async def standing_job_that_is_too_wide(mesh):
     return await stand(mesh, limits=Limits(cores=3))
 
 
-@row("no-candidates", "upgrade it, or leave it out")
+@row("no-candidates", "must be upgraded; until then, leave it out")
 async def standing_job_on_an_old_release(mesh):
-    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
+    mesh.patch(Cluster, "obstacle", lambda *_: NodeCondition.TOO_OLD)
     return await stand(mesh)
 
 

@@ -3,7 +3,8 @@
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from meshd.cluster.directory import Directory
+from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import NodeCondition
 from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.node.requests import residents
 from meshd.scheduler.residents import origin
@@ -41,9 +42,9 @@ async def resident_on_a_full_disk(mesh):
     return await start(mesh)
 
 
-@row("no-candidates", "upgrade it, or leave it out")
+@row("no-candidates", "must be upgraded; until then, leave it out")
 async def resident_on_a_node_that_is_too_old(mesh):
-    mesh.patch(Directory, "is_too_old", lambda directory, node: True)
+    mesh.patch(Cluster, "obstacle", lambda *_: NodeCondition.TOO_OLD)
     return await start(mesh)
 
 
@@ -177,8 +178,8 @@ async def exec_beside_a_resident_that_is_being_removed(mesh):
     return await exec_on(mesh, "b")
 
 
-@row("no-candidates", "upgrade it, or leave it out")
+@row("no-candidates", "must be upgraded; until then, leave it out")
 async def exec_on_a_node_that_is_too_old(mesh):
     done(await start(mesh))
-    mesh.patch(Directory, "is_too_old", lambda *_: True)
+    mesh.patch(Cluster, "obstacle", lambda *_: NodeCondition.TOO_OLD)
     return await exec_on(mesh, "a")

@@ -7,8 +7,8 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from meshd.cluster.conditions import NodeCondition
 from meshd.scheduler.placement.constraints import PlacementConstraints
-from meshd.scheduler.placement.eligibility import TOO_OLD
 from protocols.features import NODE_FEATURES, OLDEST_PEER
 from protocols.jobspec import PlacementSpec, ShardSpec
 from protocols.types import MINUTE, SECOND
@@ -16,6 +16,7 @@ from tests.scheduler.jobs.guarded_jobs import full_mesh, guardians_at, spec_of, 
 from tests.scheduler.standing import standing_worlds
 from tests.scheduler.zones import zone_worlds
 
+TOO_OLD = NodeCondition.TOO_OLD.sentence
 OLD_FEATURES = tuple(each for each in NODE_FEATURES if each != OLDEST_PEER)
 
 

@@ -101,5 +101,5 @@ def test_a_node_that_is_too_old_is_refused_by_name() -> None:
     host.config = with_fields(host.config, features=features)
     fleet.reboot("b")
     fleet.wait(60)
-    with pytest.raises(MeshError, match=r"b runs a release older than 0\.10\.0"):
+    with pytest.raises(MeshError, match=r"b: its release of meshd is older than 0\.10\.0"):
         fleet.ask(JobSubmission("mend", command_for(fleet)))

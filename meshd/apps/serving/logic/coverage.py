@@ -13,6 +13,7 @@ from typing import TypeAlias
 from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.apps.serving.logic.proximity import Proximity
 from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import Role
 from meshd.cluster.tolerances import NO_WAIT, TRANSFER
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.routing.router import Router
@@ -22,7 +23,6 @@ from meshd.scheduler.placement.succession import (
     PassFinder,
     Place,
     PlacePasses,
-    is_drained,
     longest_stay,
 )
 from protocols import abilities
@@ -165,14 +165,16 @@ class CoverageReader:
 
     def is_drained(self, node: NodeId | None) -> bool:
         """Return whether a node has announced that it is drained, or is about to have an outage."""
-        return self._cluster.outages.is_leaving(node) or is_drained(self._cluster, node)
+        return self._cluster.outages.is_leaving(node) or node in self._cluster.directory.drained
+
+    def can_control(self, node: NodeId) -> bool:
+        """Return whether no condition bars a node from being the controller of a model."""
+        return not self._cluster.obstacle(node, Role.MODEL_CONTROLLER)
 
     def is_able(self, node: NodeId) -> bool:
         """Return whether a node can host a replica: it is alive and recent, and offers slots."""
         member = self._cluster.directory.members.get(node)
-        if member is None or node in self._cluster.directory.suspects:
-            return False
-        if self._cluster.outages.is_leaving(node) or self._cluster.directory.is_too_old(node):
+        if member is None or self._cluster.obstacle(node, Role.MODEL_REPLICA):
             return False
         idle = member.presence.idle
         offers = idle is not None and offers_kind(idle, "onnx", is_own=node == self._me)

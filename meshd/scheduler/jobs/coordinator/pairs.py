@@ -16,7 +16,6 @@ from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.states import NO_SECOND_HOLDER
 from meshd.scheduler.placement.constraints import PlacementConstraints, operator_of
 from meshd.scheduler.placement.eligibility import offers_kind
-from meshd.scheduler.placement.succession import is_drained
 from protocols.types import Instant, NodeId
 
 
@@ -83,13 +82,13 @@ class Pairs:
         for node in nodes:
             idle = self._directory.members[node].presence.idle
             has_slots = idle is None or offers_kind(idle, work.kind)
-            may_work = has_slots or is_drained(self._cluster, node)
+            may_work = has_slots or node in self._directory.drained
             if may_work and node not in voters and not reason_against(node):
                 yield node
 
     def _is_ready(self, job: ActiveJob, number: int, node: NodeId, now: Instant) -> bool:
         """Return whether a node takes work, and a route reaches it before the job's deadline."""
-        if job.watches[number].declined.get(node, now) > now or is_drained(self._cluster, node):
+        if job.watches[number].declined.get(node, now) > now or node in self._directory.drained:
             return False
         availability = self._absences.availability(node, now)
         return availability.has_route and (availability.expected_at or now) < job.deadline

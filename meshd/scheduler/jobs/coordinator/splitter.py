@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import Role
 from meshd.core import Effect, ReportJob
 from meshd.scheduler.jobs.coordinator.child_sizes import WIDE_SHARDS_MIN, ChildSizer, child_sizes
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -293,7 +294,7 @@ class Splitter:
         node = self._cluster.directory.node_at(site)
         if node is None or node not in self._cluster.directory.members:
             return True
-        if self._cluster.directory.is_too_old(node):
+        if self._cluster.obstacle(node, Role.CHILD_HOST):
             return False
         is_foreign = operator_of(self._cluster, node) != operator_of(self._cluster, self._me)
         if is_foreign and job.row.spec.placement.operator:

@@ -19,6 +19,7 @@ import msgspec
 import protocols
 from meshd.base.timers import Timers
 from meshd.cluster.blob_traffic import total_traffic
+from meshd.cluster.conditions import Role
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import Effect, PayloadArrived, Persist, ReportJob
 from meshd.core.refusals import refusal
@@ -659,7 +660,7 @@ class JobReplicator:
         router = self._router
         ranked = choose_replicas(router, self._cluster, self._loads, self._me, taken, ends_at, now)
         able = (node for node in ranked if needs.admits(self._cluster, node))
-        able = (node for node in able if not self._cluster.outages.is_retiring(node, now))
+        able = (node for node in able if not self._cluster.obstacle(node, Role.GUARDIAN, now))
         able = (node for node in able if self.idle.has_room(node))
         return steady_guardians(router, self._cluster, self._me, able, ends_at, now)
 

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterator
 from itertools import chain, islice
 
 from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import Role
 from meshd.cluster.tolerances import STEADY
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
@@ -160,7 +161,7 @@ class Recruitment:
             for node in choose_replicas(
                 self._router, self._cluster, self._loads, self._me, taken, ends_at, now
             )
-            if self._can_guard(spec, node) and not self._cluster.outages.is_retiring(node, now)
+            if self._can_guard(spec, node) and not self._cluster.obstacle(node, Role.GUARDIAN, now)
         )
         if not _is_confined(spec):
             return able
