@@ -10,7 +10,7 @@ PACKETS = (
     Limit("hops of one packet in a lattice", "protocols:ROUTED_HOP_LIMIT_MAX", "", "hop-limit"),
     Limit(
         "far nodes whose sites a node in a lattice remembers",
-        "meshd.routing:NODE_SITES_MAX",
+        "meshd.cluster:NODE_SITES_MAX",
         "",
         "unknown-node",
     ),
@@ -150,7 +150,7 @@ BLOBS = (
         "meshd.network.blobs:WAITERS_MAX",
     ),
     Limit("freed blobs that stay cached", "meshd.core:CACHED_BLOBS_MAX"),
-    Limit("blobs whose holders a node remembers", "meshd.routing:HELD_BLOBS_MAX"),
+    Limit("blobs whose holders a node remembers", "meshd.cluster:HELD_BLOBS_MAX"),
     Limit("nodes to download from", "meshd.network.blobs:SOURCES_MAX", "", "fetches-full"),
     Limit("blobs in one pushed batch", "protocols:BATCH_CHUNKS_MAX"),
     Limit(

@@ -100,7 +100,7 @@ JOBS = (
     Limit("files that one shard publishes", "protocols:OUTPUT_FILES_MAX", "", "out-files-limit"),
     Limit(
         "fetched blobs whose traffic a node remembers until a job is charged for it",
-        "meshd.routing:METERED_BLOBS_MAX",
+        "meshd.cluster:METERED_BLOBS_MAX",
     ),
     Limit("failures of one shard before its job fails", "meshd.scheduler.jobs:FAILURES_MAX"),
     Limit(

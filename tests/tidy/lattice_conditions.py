@@ -15,7 +15,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-EXEMPT = ("orbits", "routing", "sky", "contacts", "lattice", "kernels")
+EXEMPT = ("orbits", "cluster", "routing", "sky", "contacts", "lattice", "kernels")
 """The packages that may ask. The last four are the parts of `orbits` in release 0.3.0."""
 
 LATTICE = re.compile(r"(^|_)lattice(_of)?$")

@@ -15,7 +15,7 @@ from meshd.core.effects import ProgramAccess
 from meshd.core.storage import NO_ROOM_FOR_BLOB
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
-from meshd.scheduler.jobs.holder.admission import HELD_MAX, ShardAdmission, WorkPolicy
+from meshd.scheduler.jobs.holder.admission import HELD_MAX, WorkPolicy
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease, RunState
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.job import Adopt, Decline, Finished, Offer
@@ -51,7 +51,6 @@ class BesideCommands:
         context: NodeContext,
         policy: WorkPolicy,
         trust: Trust,
-        admission: ShardAdmission,
         held: Mapping[Lease, HeldShard],
     ) -> None:
         self._me = context.me
@@ -59,7 +58,6 @@ class BesideCommands:
         self._disk = context.cluster.own_disk
         self._policy = policy
         self._trust = trust
-        self._admission = admission
         self._held = held
         self.programs: Callable[[], Iterable[HostedProgram]] = tuple
         self.review_at: Instant | None = None

@@ -142,7 +142,7 @@ class ShardRunner:
         self._disk = context.cluster.own_disk
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule, self._disk)
         self.recalls = Recalls(self.admission, self.held)
-        self.beside = BesideCommands(context, policy, trust, self.admission, self.held)
+        self.beside = BesideCommands(context, policy, trust, self.held)
         self._runs: dict[str, HeldShard] = {}
         """The running shards, by the ids under which workers know them."""
         self.stopped = StoppedRuns()
