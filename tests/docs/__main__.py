@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from meshd.cli.event_kinds import CODES_FILE
-from tests.docs import rings
+from tests.docs import rings, roles_table
 from tests.docs.reference_errors import render_daemon_codes
 from tests.docs.reference_pages import PAGES, REFERENCE
 
@@ -13,6 +13,7 @@ from tests.docs.reference_pages import PAGES, REFERENCE
 def main() -> None:
     pages = {REFERENCE / name: render for name, render in PAGES.items()}
     pages |= {CODES_FILE: render_daemon_codes, rings.OVERVIEW: rings.render}
+    pages[roles_table.PAGE] = roles_table.render
     for path, render in pages.items():
         text = render()
         if not path.exists() or path.read_text(encoding="utf-8") != text:

@@ -10,7 +10,7 @@ import pytest
 
 from meshd.cli.event_kinds import CODES_FILE
 from meshd.client import Mesh
-from tests.docs import reference_client
+from tests.docs import reference_client, roles_table
 from tests.docs.reference_errors import CODES, raised_codes, render_daemon_codes
 from tests.docs.reference_http_api import undescribed
 from tests.docs.reference_limits import LIMITS
@@ -30,6 +30,10 @@ RETIRED = {"older-nodes"}
 @pytest.mark.parametrize("name", PAGES)
 def test_page_is_what_the_code_says(name: str) -> None:
     assert (REFERENCE / name).read_text(encoding="utf-8") == PAGES[name](), "run: make docs"
+
+
+def test_the_table_of_roles_and_conditions_is_what_the_code_says() -> None:
+    assert roles_table.PAGE.read_text(encoding="utf-8") == roles_table.render(), "run: make docs"
 
 
 @pytest.mark.long
