@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
 
 import msgspec
@@ -52,8 +53,6 @@ from meshd.routing.link_load import LinkLoad
 from meshd.routing.link_states import LinkStates
 from meshd.routing.overlay import Overlay
 from meshd.routing.pass_reports import Correction, PassReports, corrected
-from meshd.routing.prediction import PredictedHop as PredictedHop
-from meshd.routing.prediction import Prediction as Prediction
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.table import TableRequest
 from protocols.forward import Authenticator, Packet, authentic, is_authentic
@@ -90,6 +89,44 @@ class Routing(msgspec.Struct, frozen=True):
     effects: Sequence[Effect] = ()
     is_searching: bool = False
     """Whether the packet waits for a search, after which `PathFound` has it routed again."""
+
+
+@dataclass(frozen=True, slots=True)
+class PredictedHop:
+    """One hop of a predicted path: it leaves at `depart` and reaches `node` at `arrive`."""
+
+    node: NodeId
+    depart: Instant
+    arrive: Instant
+
+
+@dataclass(frozen=True, slots=True)
+class Prediction:
+    """The predicted path of a packet that is ready to leave `source` at `at`."""
+
+    at: Instant
+    source: NodeId
+    hops: tuple[PredictedHop, ...]
+    is_estimate: bool = False
+    """Whether no path is known yet, so that the only hop stands for an estimate of the whole."""
+
+    @property
+    def arrive(self) -> Instant:
+        return self.hops[-1].arrive if self.hops else self.at
+
+    @property
+    def travel_ns(self) -> Duration:
+        """The total time that the packet spends on links."""
+        return sum(hop.arrive - hop.depart for hop in self.hops)
+
+    @property
+    def wait_ns(self) -> Duration:
+        """The total time for which the packet waits for contacts."""
+        return self.arrive - self.at - self.travel_ns
+
+    @property
+    def path(self) -> tuple[NodeId, ...]:
+        return (self.source, *(hop.node for hop in self.hops))
 
 
 class OpenPath(NamedTuple):

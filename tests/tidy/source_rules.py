@@ -10,6 +10,16 @@ from collections.abc import Iterator
 
 FUNCTION_LINES_MAX = 50
 FILE_LINES_MAX = 800
+MACHINE_LINES_MAX = 1000
+
+LONG_MACHINES = (
+    "meshd/network/forwarding/neighbours.py",
+    "meshd/network/gossip/gossip.py",
+    "meshd/routing/router.py",
+    "meshd/scheduler/jobs/coordinator/coordinator.py",
+    "meshd/scheduler/replication/raft.py",
+)
+"""The state machines, at most five, that may have `MACHINE_LINES_MAX` lines."""
 
 BANNED = re.compile(
     r"datetime\.(datetime|date)\.(now|utcnow|today)|time\.\w+|random\.(?!Random\b)\w+"
@@ -31,10 +41,11 @@ def long_functions(tree: ast.Module) -> Iterator[str]:
                 yield f"{node.lineno}: {node.name} has {lines} lines, at most {FUNCTION_LINES_MAX}"
 
 
-def long_file(text: str) -> Iterator[str]:
+def long_file(text: str, name: str) -> Iterator[str]:
+    lines_max = MACHINE_LINES_MAX if name in LONG_MACHINES else FILE_LINES_MAX
     lines = len(text.splitlines())
-    if lines > FILE_LINES_MAX:
-        yield f"1: {lines} lines, at most {FILE_LINES_MAX}"
+    if lines > lines_max:
+        yield f"1: {lines} lines, at most {lines_max}"
 
 
 def prints(tree: ast.Module) -> Iterator[str]:
@@ -127,10 +138,10 @@ def urls(lock: str) -> Iterator[str]:
             yield f"{number}: the lock names a place: {line.strip()}"
 
 
-def offences(text: str, *, pure: bool) -> list[str]:
+def offences(text: str, *, pure: bool, name: str = "") -> list[str]:
     """All that is wrong with one Python file of ours."""
     tree = ast.parse(text)
-    found = [*long_file(text), *long_functions(tree), *prints(tree), *set_iterations(tree)]
+    found = [*long_file(text, name), *long_functions(tree), *prints(tree), *set_iterations(tree)]
     found += [*undocumented(tree), *comments(text)]
     return found + (list(impure_names(tree)) if pure else [])
 

@@ -36,7 +36,15 @@ TOP_LEVEL = {
 def test_source_keeps_the_rules(path: Path) -> None:
     name = str(path.relative_to(ROOT))
     pure = any(name == f"{home}.py" or name.startswith(f"{home}/") for home in PURE)
-    assert rules.offences(path.read_text(encoding="utf-8"), pure=pure) == []
+    assert rules.offences(path.read_text(encoding="utf-8"), pure=pure, name=name) == []
+
+
+def test_at_most_five_state_machines_may_be_longer() -> None:
+    assert len(rules.LONG_MACHINES) <= 5
+    for name in rules.LONG_MACHINES:
+        assert "def next_deadline(" in (ROOT / name).read_text(encoding="utf-8")
+        assert list(rules.long_file("\n" * 1000, name)) == []
+        assert list(rules.long_file("\n" * 1001, name)) == ["1: 1001 lines, at most 1000"]
 
 
 @pytest.mark.parametrize(

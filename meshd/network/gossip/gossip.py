@@ -17,10 +17,12 @@ from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import (
     CloseLink,
     Effect,
+    ElementsReceived,
     Event,
     LinkLost,
     LinkReady,
     MessageReceived,
+    NodeForgotten,
     Note,
     Persist,
     PresenceCarried,
@@ -50,12 +52,6 @@ from meshd.network.gossip.reannouncements import Reannouncements, half_life_at
 from meshd.network.gossip.saved_statements import SavedStatements
 from meshd.network.gossip.scope import GossipScope
 from meshd.network.gossip.sky_manifests import SkyManifests, merged
-from meshd.network.gossip.statement_signals import (
-    accepted_signal,
-    is_outage_schedule,
-    needs_no_correction,
-    withdrawal_signals,
-)
 from meshd.network.gossip.table import StatementTable
 from meshd.network.gossip.want_list import WantList
 from protocols import LinkMessage
@@ -73,11 +69,13 @@ from protocols.record import (
     Bookings,
     CarriedStatement,
     LinkState,
+    Orbit,
     PassReport,
     Presence,
     Record,
     Signer,
     Statement,
+    SuspicionReport,
     UnknownBody,
     Verifier,
     kind_of,
@@ -128,6 +126,9 @@ _NEED_PRESENCE = (
     *_LATE_OWN,
 )
 """The kinds of statement that wait until the presence of a neighbour has arrived."""
+
+_EMPTY_REPORTS = (LinkState((), ()), PassReport(()), SuspicionReport(()))
+"""The reports that hold for a node that has just started, although it does not publish them."""
 
 
 class GossipTables(NamedTuple):
@@ -352,7 +353,7 @@ class Gossip:
             elif isinstance(body := entry.statement.body, OutageSchedule):
                 self._schedules.pop(body.node, None)
             if self._scope.is_local and entry.statement.author != self._me:
-                self._rows[:0] = withdrawal_signals(entry.statement, now)
+                self._rows[:0] = _withdrawal_signals(entry.statement, now)
         self._rows += self._saved.expire(expired, now)
 
     # --- our own statements -----------------------------------------------------------------------
@@ -397,7 +398,7 @@ class Gossip:
         hops = self._scope.hop_limit(body, self._reach, now)
         self._store(replace(entry, hops=hops), now)
         self._rows += self._saved.keep(entry, neighbour=False)
-        return [*self._reserve(), accepted_signal(statement)]
+        return [*self._reserve(), _accepted_signal(statement)]
 
     def _publish_manifest(self, manifest: SkyManifest, now: Instant) -> list[Effect]:
         """Sign and store this node's manifest of the sky, unless other nodes would refuse it."""
@@ -495,7 +496,7 @@ class Gossip:
             if peer is not None:
                 effects.append(CloseLink(peer.link, error.code))
         # An announced outage excuses its node from the suspicions that arrive together with it.
-        effects.sort(key=is_outage_schedule, reverse=True)
+        effects.sort(key=_is_outage_schedule, reverse=True)
         return effects
 
     def _on_carried(self, carried: PresenceCarried, now: Instant) -> list[Effect]:
@@ -623,9 +624,9 @@ class Gossip:
             statement = replace(statement, issued_at=max(0, self._started_at - 1))
         if isinstance(statement.body, Beacon):
             self._reach.on_earlier_run()
-        if not known and not self._is_restoring and needs_no_correction(statement.body):
+        if not known and not self._is_restoring and _needs_no_correction(statement.body):
             return self._sign_and_store(statement.body, statement.ttl_ns, now)
-        restored = accepted_signal(statement)
+        restored = _accepted_signal(statement)
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 
     def _on_stored(self, entry: StatementEntry, now: Instant) -> list[Effect]:
@@ -637,7 +638,7 @@ class Gossip:
             return []
         author = entry.statement.author
         body = entry.statement.body
-        effects: list[Effect] = [accepted_signal(entry.statement)]
+        effects: list[Effect] = [_accepted_signal(entry.statement)]
         if isinstance(body, Presence):
             for via, waiting, hops in self._pending.of(author):
                 effects += self._accept(via, waiting, now, hops)
@@ -798,3 +799,44 @@ class Gossip:
             if (entry := self._table.get(tag)) and self._may_have(node, entry):
                 peer.queue(tag, now, give=True)
         return peer.flush(self._table, now)
+
+
+def _withdrawal_signals(statement: Statement, now: Instant) -> list[Effect]:
+    """Return the signals that undo an expired statement in the node's other state machines."""
+    match statement.body:
+        case Presence():
+            return [NodeForgotten(statement.author)]
+        case LinkState():
+            return [StatementAccepted(statement.author, LinkState((), ()), now)]
+        case SuspicionReport():
+            return [StatementAccepted(statement.author, SuspicionReport(()), now)]
+        case _:
+            return []
+
+
+def _is_outage_schedule(effect: Effect) -> bool:
+    """Return whether an effect reports an accepted outage schedule."""
+    return isinstance(effect, StatementAccepted) and isinstance(effect.body, OutageSchedule)
+
+
+def _needs_no_correction(body: object) -> bool:
+    """Return whether a node's statement from before a restart makes it publish no replacement.
+
+    Bookings lapse by themselves, and an empty report is what a node that has just started believes.
+    """
+    return isinstance(body, Bookings) or body in _EMPTY_REPORTS
+
+
+def _accepted_signal(statement: Statement) -> Effect:
+    """Return the effect that reports an accepted statement to the rest of the node.
+
+    Orbital elements become `ElementsReceived` for the driver, which computes the contact plans.
+    Manifests and holdings become `SkyStatementAccepted`, and everything else
+    `StatementAccepted`.
+    """
+    body = statement.body
+    if isinstance(body, Orbit):
+        return ElementsReceived(body, statement.author, statement.issued_at)
+    if isinstance(body, SkyManifest | SkyHoldings):
+        return SkyStatementAccepted(statement.author, body, statement.issued_at)
+    return StatementAccepted(statement.author, body, statement.issued_at)
