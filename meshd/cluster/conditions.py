@@ -28,6 +28,7 @@ class Role(StrEnum):
     STANDING_MEMBER = "member of a standing job"
     RESIDENT_HOST = "host of a resident program"
     MODEL_REPLICA = "replica or standby controller of a model"
+    NEW_MODEL_REPLICA = "replica of a model that is not loaded yet"
     MODEL_CONTROLLER = "controller of a model"
 
 
@@ -46,7 +47,7 @@ class ConditionRule:
     """Tests the planned outages and retirements, at a time if the caller has given one."""
 
 
-_NEED_A_LIVE_NODE = (Role.SHARD_HOLDER, Role.GUARDIAN, Role.MODEL_REPLICA)
+_NEED_A_LIVE_NODE = (Role.SHARD_HOLDER, Role.GUARDIAN, Role.MODEL_REPLICA, Role.NEW_MODEL_REPLICA)
 
 
 class NodeCondition(Enum):
@@ -64,7 +65,7 @@ class NodeCondition(Enum):
     )
     SICK = ConditionRule(
         "its disk is full, locked or stalled",
-        bars=[],
+        bars=[Role.NEW_MODEL_REPLICA],
         is_announced=lambda features: SICK in features,
     )
     SUSPECTED = ConditionRule(
@@ -75,7 +76,7 @@ class NodeCondition(Enum):
     )
     LEAVING = ConditionRule(
         "it is out of service as planned, or soon will be",
-        bars=[Role.MODEL_REPLICA, Role.MODEL_CONTROLLER],
+        bars=[Role.MODEL_REPLICA, Role.NEW_MODEL_REPLICA, Role.MODEL_CONTROLLER],
         is_planned=lambda outages, node, _: outages.is_leaving(node),
     )
     RETIRING = ConditionRule(

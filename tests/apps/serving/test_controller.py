@@ -64,6 +64,9 @@ class Hosts:
 
     is_late = is_pass_due
 
+    def load_refusal(self, node: NodeId) -> str:
+        return ""
+
     def is_drained(self, node: NodeId | None) -> bool:
         return False
 

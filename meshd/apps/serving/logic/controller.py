@@ -299,7 +299,7 @@ class ModelController:
         self.handover_count += sum(change.why != "begun" for change in changes)
         outgoing = self._evict(now) + self._renew(now)
         hosts = [] if self.replicas else self._coverage_reader.hosts(self.deployment.nodes)
-        self._refusals = self._rules.explain(hosts, partial(self._rules.refusal, now=now))
+        self._refusals = self._rules.explain(hosts, partial(self._refusal, now=now))
         return outgoing + self._notify_clients(), changes
 
     def _is_settled(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> bool:
@@ -381,7 +381,7 @@ class ModelController:
 
         def without(excluded: Container[NodeId], *, only_fit: bool = False) -> PlaceCoverage:
             def is_allowed(node: NodeId) -> bool:
-                if node in excluded or rules.refusal(node, now):
+                if node in excluded or self._refusal(node, now):
                     return False
                 return not (only_fit and rules.is_unfit(node, now, lead_ns))
 
@@ -398,6 +398,13 @@ class ModelController:
         groups = rules.spread_groups(coverage.delays)
         proximity = self._coverage_reader.proximity(place, now)
         return PlaceCoverage(coverage.passes, coverage.delays, groups, proximity)
+
+    def _refusal(self, node: NodeId, now: Instant) -> str:
+        """Return why a node gets no assignment, or "". A replica that is loaded may stay."""
+        barred = self._coverage_reader.load_refusal(node)
+        if barred and not any(self.is_loaded(*key) for key in self.replicas if key[0] == node):
+            return barred
+        return self._rules.refusal(node, now)
 
     def _late_holders(self, place: Place, coverage: PlaceCoverage, now: Instant) -> list[NodeId]:
         """Return the holders that seem far or lost only because their pass is late."""

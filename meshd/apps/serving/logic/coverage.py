@@ -171,6 +171,11 @@ class CoverageReader:
         """Return whether no condition bars a node from being the controller of a model."""
         return not self._cluster.obstacle(node, Role.MODEL_CONTROLLER)
 
+    def load_refusal(self, node: NodeId) -> str:
+        """Return why a node may not load a replica, or "" if no condition bars that."""
+        obstacle = self._cluster.obstacle(node, Role.NEW_MODEL_REPLICA)
+        return obstacle.sentence if obstacle else ""
+
     def is_able(self, node: NodeId) -> bool:
         """Return whether a node can host a replica: it is alive and recent, and offers slots."""
         member = self._cluster.directory.members.get(node)
