@@ -268,15 +268,6 @@ def _without_roles(effects: list[Effect]) -> list[Effect]:
     ]
 
 
-def _new_cluster(config: NodeConfig) -> Cluster:
-    """Return the view of a node that knows no member yet."""
-    directory = None
-    if config.lattice is not None:
-        geometry = LatticeGeometry(config.lattice.lattice)
-        directory = LatticeDirectory(config.node, config.site, geometry)
-    return Cluster(config.node, Pace(config.pace), directory)
-
-
 def _peek_seed(rng: Random) -> int:
     """Return the next 64 bits of a generator, and leave its sequence as it is."""
     state = rng.getstate()
@@ -320,8 +311,7 @@ class Node:
         self.set_aside: tuple[str, ...] = ()
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
-        self.cluster = _new_cluster(config)
-        self.router, self.roll_calls = self._new_router(keys, rng)
+        self.cluster, self.router, self.roll_calls = self._new_view(keys, rng)
         self.context = context = new_context(self.router, self.cluster, config.budget)
         self.trust = Trust(me, config.trust, verifier, self.cluster.steady)
         self.renewals = CertificateRenewals(context, self.trust)
@@ -501,20 +491,26 @@ class Node:
             config.pass_tolerance_ns,
         )
 
-    def _new_router(self, keys: SourceKeys, rng: Random) -> tuple[Router, RollCalls | None]:
-        """Create the router, and the roll calls that a node needs if it cannot know all others."""
+    def _new_view(self, keys: SourceKeys, rng: Random) -> tuple[Cluster, Router, RollCalls | None]:
+        """Create the cluster, its router, and roll calls if the node cannot know all others."""
         config = self.config
+        pace = Pace(config.pace)
         if config.lattice is None:
-            return PlanRouter(self.cluster), None
-        router = LatticeRouter(self.cluster, config.lattice.lattice, keys)
-        return router, RollCalls(
+            cluster = Cluster(config.node, pace)
+            return cluster, PlanRouter(cluster), None
+        lattice = config.lattice.lattice
+        directory = LatticeDirectory(config.node, config.site, LatticeGeometry(lattice))
+        cluster = Cluster(config.node, pace, directory)
+        router = LatticeRouter(cluster, lattice, keys)
+        roll_calls = RollCalls(
             config.node,
-            self.cluster,
+            cluster,
             layout_of(config.lattice.shells),
             lambda now: self.scheduler.runner.current_load(now),
             rng,
             is_active=config.roll_calls,
         )
+        return cluster, router, roll_calls
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         """Process one event at mission time `now`, and return the effects to perform, in order."""
