@@ -1,10 +1,10 @@
-"""What a node knows about the members and the clocks of its mesh, apart from routes."""
+"""A node's knowledge of the members, the clocks and its own disk, apart from routes."""
 
 from __future__ import annotations
 
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.cluster.clocks import ClockOffsets
-from meshd.cluster.conditions import BARRED_BY, NodeCondition, Role
+from meshd.cluster.conditions import OBSTACLES, NodeCondition, Role
 from meshd.cluster.directory import Directory
 from meshd.cluster.local_health import LocalHealth
 from meshd.cluster.outages import Outages
@@ -47,7 +47,7 @@ class Cluster:
         Args:
             now: The time. Without it, a retirement that is still ahead does not count.
         """
-        for condition in BARRED_BY[role]:
+        for condition in OBSTACLES[role]:
             if self._has(node, condition, now):
                 return condition
         return None

@@ -48,6 +48,7 @@ class ConditionRule:
 
 
 _NEED_A_LIVE_NODE = (Role.SHARD_HOLDER, Role.GUARDIAN, Role.MODEL_REPLICA, Role.NEW_MODEL_REPLICA)
+"""The roles that no node gets while it is suspected or gone."""
 
 
 class NodeCondition(Enum):
@@ -92,7 +93,7 @@ class NodeCondition(Enum):
         self.sentence = rule.sentence
 
 
-BARRED_BY = {role: tuple(each for each in NodeCondition if role in each.rule.bars) for role in Role}
+OBSTACLES = {role: tuple(each for each in NodeCondition if role in each.rule.bars) for role in Role}
 """The conditions that bar each role, in the order of the table."""
 
 ANNOUNCED = {each: each.rule.is_announced for each in NodeCondition if each.rule.is_announced}

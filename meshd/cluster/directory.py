@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import lru_cache
 from typing import NamedTuple
 
-from meshd.cluster.conditions import ANNOUNCED, BARRED_BY, NodeCondition, Role, announced_in
+from meshd.cluster.conditions import ANNOUNCED, OBSTACLES, NodeCondition, Role, announced_in
 from meshd.cluster.node_index import LayeredMap, recency
 from meshd.cluster.node_sites import NodeSites
 from meshd.core import LinkLost, LinkReady
@@ -189,7 +189,7 @@ class Directory:
 
     def announced_obstacle(self, node: NodeId, role: Role) -> NodeCondition | None:
         """Return the same as `Cluster.obstacle`, but only what lasts until the next presence."""
-        for condition in BARRED_BY[role]:
+        for condition in OBSTACLES[role]:
             if condition in self.announced and node in self.announced[condition]:
                 return condition
         return None

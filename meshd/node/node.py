@@ -311,38 +311,30 @@ class Node:
         self.set_aside: tuple[str, ...] = ()
         me = config.node
         keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(me))
-        self.cluster, self.router, self.roll_calls = self._new_view(keys, rng)
-        self.context = context = new_context(self.router, self.cluster, config.budget)
-        self.trust = Trust(me, config.trust, verifier, self.cluster.steady)
+        cluster, router, self.roll_calls = self._new_view(keys, rng)
+        self.cluster = cluster
+        self.router = router
+        self.context = context = new_context(router, cluster, config.budget)
+        self.trust = Trust(me, config.trust, verifier, cluster.steady)
         self.renewals = CertificateRenewals(context, self.trust)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
-        encryption = Encryption(
-            self.router,
-            self.cluster,
-            authenticator,
-            cipher if can_decrypt(config.features) else None,
-        )
+        cipher = cipher if can_decrypt(config.features) else None
+        encryption = Encryption(router, cluster, authenticator, cipher)
         self.forwarder = Forwarder(
-            me, self.router, self.cluster, self.neighbours, encryption, _peek_seed(rng)
+            me, router, cluster, self.neighbours, encryption, _peek_seed(rng)
         )
-        self.gossip = Gossip(
-            context, rng, signer, verifier, self.trust, scope_of(self.router, self.cluster)
-        )
+        self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(router, cluster))
         self.blobs = Blobs(context)
         self.files = PublishedFiles(
-            me, self.cluster, self.blobs, config.store_bytes, config.file_retention
+            me, cluster, self.blobs, config.store_bytes, config.file_retention
         )
         self.listings = FileListings(context, self.files)
         context.absences.is_revoked = self.trust.is_revoked
         context.absences.is_excluded = self._is_excluded
-        self.sky = SkyVersions(
-            me, self.router, self.cluster, self.trust, self.blobs, self._is_neighbour
-        )
-        self.membership = Membership(
-            me, self.router, self.cluster, SkySwitch(self.sky, self.cluster.pace)
-        )
-        self.letters = Letters(me, self.router, self.cluster, _peek_seed(rng))
+        self.sky = SkyVersions(me, router, cluster, self.trust, self.blobs, self._is_neighbour)
+        self.membership = Membership(me, router, cluster, SkySwitch(self.sky, cluster.pace))
+        self.letters = Letters(me, router, cluster, _peek_seed(rng))
         self._recovery_state = RecoveryState()
         self.scheduler: Scheduler = self._new_scheduler(rng, signer, verifier)
         self._add_users_of_jobs(me)

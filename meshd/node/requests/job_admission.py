@@ -247,7 +247,7 @@ def absence_warnings(context: RequestContext, spec: JobSpec, nodes: list[NodeId]
 
 
 def _check_named_nodes(context: RequestContext, spec: JobSpec) -> None:
-    """Raise "no-candidates" if a job's sink, or a node that it names, is barred from that role."""
+    """Raise "no-candidates" if a job's sink, or a node that it names, is unfit for that role."""
     cluster = context.node.cluster
     if spec.sink is not None and (obstacle := cluster.obstacle(spec.sink, Role.SINK)):
         message = f"the sink {context.names.name_of(spec.sink)}: {obstacle.sentence}"

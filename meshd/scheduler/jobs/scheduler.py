@@ -212,14 +212,13 @@ class Scheduler:
         placement: UserFunction | None = None,
     ) -> None:
         me = self._me = context.me
-        self._cluster = context.cluster
-        router = self._router = context.router
+        cluster = self._cluster = context.cluster
         self._receipts = receipts
         self._trust = trust
         self.ownership = Ownership(me, trust)
         self.recovery = recovery
-        self._health = context.cluster.local_health
-        self.loads = LoadTable(me, router, context.cluster, policy.kinds)
+        self._health = cluster.local_health
+        self.loads = LoadTable(me, context.router, cluster, policy.kinds)
         self.gaps = self.loads.gaps
         self.holds = context.holds
         self.damage = Damage(me, blobs.repairs)
@@ -239,12 +238,10 @@ class Scheduler:
         )
         self.runner = self._new_runner(context, policy)
         self._add_records(context, blobs, retention)
-        self.stealing = WorkStealing(
-            me, self.loads, self.runner, context.cluster.pace, context.cluster.outages
-        )
+        self.stealing = WorkStealing(me, self.loads, self.runner, cluster.pace, cluster.outages)
         self._add_host(zones)
-        self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, context.cluster.pace)
-        self.run_queries = RunQueries(context.cluster, self.coordinator, self.runner, self.host)
+        self._messenger = JobMessenger(me, PacketLabel.SCHEDULER, cluster.pace)
+        self.run_queries = RunQueries(cluster, self.coordinator, self.runner, self.host)
         self._handlers = self._message_handlers()
         self._ahead_ns = 0
         """The offset of the steady clock at which the deadlines in memory were computed."""

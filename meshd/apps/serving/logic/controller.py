@@ -401,9 +401,9 @@ class ModelController:
 
     def _refusal(self, node: NodeId, now: Instant) -> str:
         """Return why a node gets no assignment, or "". A replica that is loaded may stay."""
-        barred = self._coverage_reader.load_refusal(node)
-        if barred and not any(self.is_loaded(*key) for key in self.replicas if key[0] == node):
-            return barred
+        obstacle = self._coverage_reader.load_refusal(node)
+        if obstacle and not any(self.is_loaded(*key) for key in self.replicas if key[0] == node):
+            return obstacle
         return self._rules.refusal(node, now)
 
     def _late_holders(self, place: Place, coverage: PlaceCoverage, now: Instant) -> list[NodeId]:

@@ -147,10 +147,8 @@ class JobCoordinator:
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
-        self.store = JobStore(me, context.cluster.steady)
-        rule = (
-            OwnPlacement(placement, rng, context.cluster.directory.name_of) if placement else None
-        )
+        self.store = JobStore(me, cluster.steady)
+        rule = OwnPlacement(placement, rng, cluster.directory.name_of) if placement else None
         self.holds = context.holds
         self._damage = damage
         self.scout = scout = Scout(me, PacketLabel.JOB_SCOUT, router, cluster, zones, rng)
@@ -159,7 +157,7 @@ class JobCoordinator:
         self._sink_failover = SinkFailover(context, self.store, self.deliveries, replicator)
         constraints = PlacementConstraints(cluster)
         costs = TransferCosts(context)
-        self.broker = ResourceBroker(me, loads, constraints, costs, rng, context.cluster.pace, rule)
+        self.broker = ResourceBroker(me, loads, constraints, costs, rng, cluster.pace, rule)
         voters = LastVoters(loads, constraints)
         batcher = None if rule else ShardBatcher(router, cluster, loads, constraints)
         self._waits = waits = WaitPolicy(loads, self.broker, constraints, rng)
