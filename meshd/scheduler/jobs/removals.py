@@ -109,7 +109,7 @@ class JobRemovals:
     ) -> None:
         me = self._me = context.me
         self._cluster = context.cluster
-        router = self._router = context.router
+        router = context.router
         self._coordinator = coordinator
         self._replicator = replicator
         self._sink = sink

@@ -90,7 +90,7 @@ class JobRecovery:
     def __init__(self, context: NodeContext, scheduler: Scheduler, state: RecoveryState) -> None:
         me = self._me = context.me
         self._cluster = context.cluster
-        router = self._router = context.router
+        router = context.router
         self._scheduler = scheduler
         self._store = scheduler.coordinator.store
         self._stored = context.pins

@@ -62,7 +62,7 @@ class ServiceCalls(DeadlineReporter):
     ) -> None:
         self._me = context.me
         self._cluster = context.cluster
-        router = self._router = context.router
+        router = context.router
         self._trust = trust
         self._ownership = Ownership(self._me, trust)
         self._services = services

@@ -105,7 +105,7 @@ class StandingOrigin:
     def __init__(self, context: NodeContext, trust: Trust, retention: Retention) -> None:
         me = self._me = context.me
         self._cluster = context.cluster
-        router = self._router = context.router
+        router = context.router
         self._trust = trust
         self._pace = context.cluster.pace
         self._courier = standing_courier(

@@ -54,7 +54,7 @@ class Conditions:
     ) -> None:
         self._coordinator = coordinator
         self._cluster = coordinator.broker.transfer_costs.cluster
-        self._router = router = coordinator.broker.transfer_costs.router
+        router = coordinator.broker.transfer_costs.router
         self._loads = loads
         self._now = now
         self._queues = QueueForecast(

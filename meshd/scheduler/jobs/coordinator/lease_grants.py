@@ -102,7 +102,7 @@ class LeaseGrants:
         self._rule = rule
         me = self._me = context.me
         self._cluster = context.cluster
-        router = self._router = context.router
+        router = context.router
         self._loads = loads
         self._store = store
         self._replicator = replicator

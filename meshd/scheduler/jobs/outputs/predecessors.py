@@ -142,7 +142,7 @@ class Predecessors:
     ) -> None:
         self._blob_holders = context.blob_holders
         me = self._me = context.me
-        router = self._router = context.router
+        router = context.router
         self._directory = context.cluster.directory
         self._scheduler = scheduler
         self._store = scheduler.coordinator.store

@@ -159,7 +159,7 @@ class Publications(DeadlineReporter):
         self._blob_holders = context.blob_holders
         me = self._me = context.me
         self._cluster = context.cluster
-        router = self._router = context.router
+        router = context.router
         self._scheduler = scheduler
         self._files = files
         self._courier = Courier(
