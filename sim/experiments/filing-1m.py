@@ -153,7 +153,7 @@ def _kill_a_host(world: LazyWorld, city: str, job: JobId) -> None:
     running = node.scheduler.coordinator.store.jobs.get(job)
     children = running.split.children.values() if running and running.split else ()
     sites = (
-        node.cluster.directory.site(child.host)
+        node.router.directory.site(child.host)
         for child in children
         if child.host != node.config.node
     )

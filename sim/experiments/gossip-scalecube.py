@@ -69,5 +69,5 @@ def experiment(world: World) -> dict[str, float]:
 
 def _issued(world: World, at: str, author: NodeId) -> int:
     """Return the issue time of `author`'s presence record at node `at`, or 0 if it has none."""
-    member = world.node(at).cluster.directory.members.get(author)
+    member = world.node(at).router.directory.members.get(author)
     return member.issued_at if member else 0

@@ -16,12 +16,15 @@ CLUSTER = Cluster(NodeId("a"))
 FACTS = {name for name in dir(CLUSTER) if not name.startswith("_")}
 """The names of all that a cluster offers."""
 
+EXEMPT = ("meshd/routing/", "sim/experiments/")
+"""The router's own package, and the scripts that use only the names offered to users."""
+
 DETOUR = re.compile(rf"router(?:s\[[^]]*\])?\.(?:cluster|{'|'.join(sorted(FACTS))})\b")
 """Matches code that reaches the cluster, or a part of it, through a router."""
 
 
 def test_no_source_reaches_the_cluster_through_a_router() -> None:
-    outside = (path for path in SOURCES if not name_of(path).startswith("meshd/routing/"))
+    outside = (path for path in SOURCES if not name_of(path).startswith(EXEMPT))
     assert not [(name_of(path), use) for path in outside for use in DETOUR.findall(text_of(path))]
 
 
