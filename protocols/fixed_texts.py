@@ -1,6 +1,6 @@
 """The few parts of messages for people that another node or a client also reads as data.
 
-Release 0.9.0 reports these facts nowhere else, and reads them in our messages too. Each text is
+Release 0.10.0 reports these facts nowhere else, and reads them in our messages too. Each text is
 therefore written and read only here, and its wording is part of the protocol. Any other message may
 be reworded freely. A new fact gets an error code or a field instead.
 """

@@ -78,7 +78,7 @@ ANSWERS_BYTES_MAX = 16_384
 """Maximum size of the file with the answers of one turn of a service."""
 
 ANSWERS_OVERFLOW = f"has more than {ANSWERS_BYTES_MAX:,} bytes"
-"""The words of "bad-answers" that stand for `TurnFault.is_overflow` in release 0.9.0."""
+"""The words with which "bad-answers" describes `TurnFault.is_overflow`."""
 
 TURN_STDERR_MAX = 2_048
 """Maximum number of characters that are reported from the end of a turn's standard error."""

@@ -1,20 +1,17 @@
 """How the memory that shards reserve travels between nodes.
 
-Release 0.4.0 rejects `Limits.reserved_mb`, and to it `memory_mb` is only a limit. A reservation
-must not keep a job from its nodes, so it travels beside the specification, in an appended field.
-Whatever arrives without that field, such as a job that 0.4.0 stored, reserves nothing.
+A reservation travels and is stored beside the specification, in an appended field. Whatever arrives
+without that field, such as a job that release 0.4.0 has stored, reserves nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
 from typing import Annotated, TypeAlias
 
 from msgspec import UNSET, Meta
 from msgspec.structs import replace
 
 from protocols.bounds import STAGES_MAX
-from protocols.features import OLDEST_PEER
 from protocols.jobspec import JobSpec, Limits, ReservedMemory
 
 Reservations: TypeAlias = Annotated[tuple[ReservedMemory, ...], Meta(max_length=STAGES_MAX + 1)]
@@ -22,18 +19,6 @@ Reservations: TypeAlias = Annotated[tuple[ReservedMemory, ...], Meta(max_length=
 
 PYTHON_MEMORY_MB = 2_048
 """The memory limit that clients give Python work by default, in mebibytes."""
-
-
-def as_declared(spec: JobSpec) -> JobSpec:
-    """Return a submitted job that does not reserve the default limit of a client of release 0.4.0.
-
-    Later clients always send `reserved_mb` with that limit.
-    """
-    limits = spec.limits
-    if limits.memory_mb != PYTHON_MEMORY_MB:
-        return spec
-    is_default = limits.reserved_mb is UNSET and (spec.piped or spec.python)
-    return replace(spec, limits=reserving(limits, 0 if is_default else limits.reservation_mb))
 
 
 def reservations_of(spec: JobSpec) -> Reservations | None:
@@ -60,13 +45,9 @@ def reserving(limits: Limits, size_mb: int) -> Limits:
     return plain if plain.reservation_mb == size_mb else replace(limits, reserved_mb=size_mb)
 
 
-def offered_limits(limits: Limits, features: Container[str]) -> Limits:
-    """Return the limits of an offer to a node with these features.
-
-    In an offer only `reserved_mb` reserves memory, and an unknown node is not sent that key.
-    """
-    size_mb = limits.reservation_mb if OLDEST_PEER in features else 0
-    return replace(limits, reserved_mb=size_mb or UNSET)
+def offered_limits(limits: Limits) -> Limits:
+    """Return the limits of an offer, in which only `reserved_mb` reserves memory."""
+    return replace(limits, reserved_mb=limits.reservation_mb or UNSET)
 
 
 def _with_limits(spec: JobSpec, limits: list[Limits]) -> JobSpec:

@@ -63,7 +63,7 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
     number: Nanoseconds
     """A number that the caller has given to no other call."""
     verb: Literal["find", "show", "ask", "stop", "discard", "logs", "program", "update", "keep"]
-    """The operation. The last four go only to a node whose reply had `is_extended`."""
+    """The operation."""
     service: Job_
     """The service's identity. For "find", it may also be its name."""
     request: Annotated[str, Meta(max_length=REQUEST_ID_MAX)] = ""
@@ -71,7 +71,7 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
     since_turn: Count = 0
     """A turn that was committed before the request was first sent."""
     is_extended: bool = False
-    """Whether the caller reads the fields of a reply that follow `head`."""
+    """Always true, since release 0.10.0 otherwise replies as to an older one."""
     is_anonymous: bool = False
     """Whether the caller has made up `request`, only so that retransmissions are recognised."""
     wants_state: bool = False
@@ -188,7 +188,7 @@ class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-re
     head: Annotated[bytes, Meta(max_length=HEAD_BYTES_MAX)] | None = None
     """The first bytes of `state`, or None if the sender does not have them."""
     is_extended: bool = False
-    """Whether the sender reads the fields of a call that follow `since_turn`, and all verbs."""
+    """Always true, since release 0.10.0 otherwise takes the sender for an older one."""
     is_cut: bool = False
     """Whether the state is longer than `head`."""
     answer: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)] | None = None

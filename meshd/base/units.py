@@ -97,13 +97,6 @@ def is_duration(text: str) -> bool:
     return bool(_terms(text))
 
 
-def portable_duration(text: str) -> str:
-    """Return a duration in a spelling that every release reads, which may be the given one."""
-    length_ns = parse_duration(text)
-    is_portable = re.fullmatch(r"(?ai)(\d+(\.\d+)?(ms|[smhd]))+", text)
-    return text if is_portable else spell_duration(length_ns)
-
-
 def spell_duration(length_ns: Duration) -> str:
     """Write a duration exactly, in the largest of the units d, h, m, s and ms that suits it."""
     for unit in ("d", "h", "m", "s", "ms"):
@@ -185,13 +178,6 @@ def parse_mebibytes(text: str) -> int:
     number, prefix, _, suffix = parts
     power = _POWERS[prefix.lower() if prefix or suffix else "m"]
     return math.ceil(Fraction(number) * (1 << 10 * power) / (1 << 20))
-
-
-def portable_size(text: str) -> str:
-    """Return a limit in a spelling that every release reads, which may be the given one."""
-    size_mb = parse_mebibytes(text)
-    is_portable = re.fullmatch(r"(?ai)\d{1,12}(\.\d+)? ?([MGT]i?B?)?", text)
-    return text if is_portable else f"{size_mb}M"
 
 
 def _size_parts(text: str) -> tuple[str, ...]:

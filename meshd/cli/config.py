@@ -234,7 +234,7 @@ def _changes(config: Config, keys: list[str]) -> dict[str, Any]:
         value = getattr(config, key)
         if key in PATHS and value:  # The next start may have another working directory.
             value = tuple(map(_absolute, value)) if key in LISTS else _absolute(value)
-        if key == "listen":  # Store multiaddrs, which release 0.1.0 can also read.
+        if key == "listen":
             value = [split_address(address)[1] for address in value]
         if key == "stations":
             value = list(map(_absolute_place, value))

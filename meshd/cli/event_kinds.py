@@ -22,7 +22,7 @@ _NAMES = """
     request-refused resident-failed resident-rolled-back resident-state result-unfetched
     results-expired revoked row-set-aside service-answered service-committed
     service-exists service-stopped services-full sky-fetch-failed sky-mismatch
-    sky-not-followed sky-rules sky-versions-dropped sky-versions-full standing-ended
+    sky-not-followed sky-versions-dropped sky-versions-full standing-ended
     standing-expired standing-full standing-reset standing-result standing-result-lost
     standing-state store-writable unknown-job
 """

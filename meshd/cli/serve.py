@@ -252,7 +252,7 @@ def serve(
     request |= {"replicas": replicas, "replicas_max": replicas_max}
     constraints = {"labels": label, "operator": operator, "accelerator": accelerator}
     wanted = {**constraints, "spread": spread, "sunlit": sunlit, "only_in_region": only_in_region}
-    request |= {key: value for key, value in wanted.items() if value}  # Old daemons refuse them.
+    request |= {key: value for key, value in wanted.items() if value}
     package_in = partial(package_model, model, stages=stages, bits=bits, context=context)
     request |= _upload_model(client, request, package_in) | limit
     answer = client.post("/v1/served", **request)

@@ -86,7 +86,7 @@ class LetterCalls:
         """
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
         query["wait_s"] = str(FIRST_POLL_S if wait else 0.0)
-        query |= {"urgent": "true"} if urgent else {}  # A daemon of 0.9.0 refuses the parameter.
+        query |= {"urgent": "true"} if urgent else {}
         answer = self._client.post_bytes("/v1/letters", query, _encoded(body))
         if warning := answer.get("warning"):  # A daemon of 0.10.0 accepts a letter that is late.
             warn(warning)

@@ -143,9 +143,8 @@ class _ResultPages:
         self._query["wait_s"] = str(poll_s)
         if deleted := page.get("deleted"):
             self._warn(f"the daemon has already deleted {deleted:,} of the results of {self._name}")
-        if "absent" in page:  # A daemon of release 0.9.0 has neither the key nor the parameter.
-            self._query["absent"] = str(len(page["absent"]))
-            self._warn_of_new_absences(page["absent"])
+        self._query["absent"] = str(len(page["absent"]))
+        self._warn_of_new_absences(page["absent"])
         return dict(page)
 
     def _warn_of_new_absences(self, absent: list[dict[str, str]]) -> None:

@@ -15,8 +15,7 @@ from meshd.cluster.node_sites import NodeSites
 from meshd.core import LinkLost, LinkReady
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster, members_by_tag
 from meshd.orbits.geometry import Geometry
-from protocols.abilities import Ability
-from protocols.features import OLDEST_PEER, SHARED, commit_s_in
+from protocols.features import OLDEST_PEER, SHARED, STREAMS, commit_s_in
 from protocols.forward import addressed_site
 from protocols.record import StandingLink
 from protocols.tag import tag_of
@@ -178,10 +177,10 @@ class Directory:
         """Return whether a node is known to run a release that is too old to get any work."""
         return node in self.announced[NodeCondition.TOO_OLD]
 
-    def supports(self, node: NodeId, ability: Ability) -> bool:
-        """Return whether a node has an ability. An unknown node has those that are assumed."""
+    def takes_streams(self, node: NodeId) -> bool:
+        """Return whether a node accepts byte streams. An unknown one is assumed to."""
         member = self.members.get(node)
-        return ability.is_assumed if member is None else ability.is_among(member.presence.features)
+        return member is None or STREAMS in member.presence.features
 
     def is_sick(self, node: NodeId) -> bool:
         """Return whether a node has announced that its disk is full, locked or stalled."""

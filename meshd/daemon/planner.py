@@ -127,11 +127,6 @@ class PendingUpdates:
         """Number of sites that the versions name."""
         self.news = trio.Event()
         """An event that wakes the planner. `wake` sets it and replaces it with a new one."""
-        self.rules_since: dict[int, Instant | None] = {}
-        """The instant from which the mesh plans with each version of the sky rules; 0 if absent.
-
-        None means that the mesh stays on an earlier version for now. See `sky_rules.py`.
-        """
         self._skies: dict[tuple[str, Instant | None, Instant, int], Sky] = {}
         self.wanted_until: Instant | None = None
         """The instant that plans have to reach, or None as long as no planner follows this object.
@@ -255,24 +250,6 @@ class PlanSource:
     updates: PendingUpdates = field(default_factory=PendingUpdates)
     """The element updates and versions that have been accepted since the files were loaded."""
 
-    earlier_rules: tuple[PlanSource, ...] = ()
-    """The same files under earlier versions of the sky rules, oldest first, for earlier releases.
-
-    A version is left out if the next one gives the same result, or if it cannot be needed.
-    """
-
-    @property
-    def next_rules(self) -> int:
-        """The version of the sky rules that follows this source's. Presets skip version 4."""
-        skips = self.policy.rules == 3 and not self.sky.has_own_satellites
-        return 5 if skips else self.policy.rules + 1
-
-    @property
-    def switchovers(self) -> dict[int, Instant | None]:
-        """The instant at which each version that follows one of `earlier_rules` takes effect."""
-        versions = (earlier.next_rules for earlier in self.earlier_rules)
-        return {version: self.updates.rules_since.get(version, 0) for version in versions}
-
     @property
     def size(self) -> int:
         """An estimate of the number of sites, which decides how long plans are."""
@@ -285,17 +262,9 @@ class PlanSource:
         """
         return self.sky.digest, self.policy.code
 
-    def _by_rules(self, at: Instant) -> PlanSource:
-        """Return the variant of this source for the version of the sky rules in effect at `at`."""
-        for earlier, since in zip(self.earlier_rules, self.switchovers.values(), strict=True):
-            if since is None or at < since:
-                return earlier
-        return self
-
     def at(self, instant: Instant) -> PlanSource:
         """Return the constellation and link policy that are in effect at an instant."""
-        source = self._by_rules(instant)
-        return PlanSource(self.updates.sky_at(source.sky, instant), source.policy)
+        return PlanSource(self.updates.sky_at(self.sky, instant), self.policy)
 
     def over(self, start: Instant, end: Instant) -> PlanSource:
         """Return the constellation and link policy for a query about a time span.
@@ -303,18 +272,17 @@ class PlanSource:
         Unlike `at`, the result keeps the element sets from the files that take effect during the
         span.
         """
-        source = self._by_rules(start)
-        if not source.sky.history:
+        if not self.sky.history:
             return self.at(start)
-        schedule = ElementSchedule(source.sky.during(start, end), self.updates.updates)
-        return PlanSource(self.updates.applied(schedule, start), source.policy)
+        schedule = ElementSchedule(self.sky.during(start, end), self.updates.updates)
+        return PlanSource(self.updates.applied(schedule, start), self.policy)
 
     def has_later_sets(self, start: Instant, end: Instant) -> bool:
         """Return whether the files have element sets that take effect during a time span.
 
         The span is extended back to the last tick at or before `start`.
         """
-        epochs = (e.epoch for sets in self._by_rules(start).sky.history.values() for e in sets[1:])
+        epochs = (e.epoch for sets in self.sky.history.values() for e in sets[1:])
         return any(start - start % TICK_NS < epoch < end for epoch in epochs)
 
     def filed_sky(self, at: Instant) -> Sky:
@@ -323,13 +291,13 @@ class PlanSource:
 
     def schedule_at(self, at: Instant) -> ElementSchedule:
         """Return the constellation of the files at an instant, with the single element updates."""
-        return ElementSchedule(_of_tick(self._by_rules(at).sky, at), self.updates.updates)
+        return ElementSchedule(_of_tick(self.sky, at), self.updates.updates)
 
     def next_change(self, at: Instant) -> Instant | None:
-        """Return the first instant after `at` at which the sky or its rules change, or None."""
+        """Return the first instant after `at` at which the sky changes, or None."""
         epochs = (e.epoch for sets in self.sky.history.values() for e in sets[1:])
         changes = [-(-epoch // TICK_NS) * TICK_NS for epoch in epochs]
-        changes += [*filter(None, self.switchovers.values()), *self.updates.instants]
+        changes += self.updates.instants
         return min((change for change in changes if change > at), default=None)
 
     def warnings(self, at: Instant) -> list[str]:
@@ -342,13 +310,8 @@ class PlanSource:
         return loaded.warnings(at)
 
 
-def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | None:
+def plan_source_of(config: Config) -> PlanSource | None:
     """Load the configured constellation and link policy, or return None if there is none.
-
-    Args:
-        config: The daemon's configuration.
-        both_rules: Whether to also prepare `PlanSource.earlier_rules`, so that the daemon can share
-            a mesh with nodes of earlier releases.
 
     Raises:
         InputError: If a file is unusable.
@@ -360,25 +323,15 @@ def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | 
     values = {name: getattr(config, name) for name in LINK_RULES}
     given = rules_of(config.link) | {k: v for k, v in values.items() if v not in ("", None)}
     given = with_user_functions(given)
-    preset = (
-        sky_from_constellation(config.constellation, stations) if config.constellation else None
-    )
-
-    def by(rules: int) -> PlanSource:
-        loaded = preset or load_sky(config.catalog, stations, rules)
-        policy = policy_with(loaded.sky, given | {"rules": rules})
-        if config.bookings:
-            loaded = load_bookings(config.bookings, loaded, policy)
-        return PlanSource(loaded.sky, policy, loaded)
-
-    source = by(given.get("rules", SKY_RULES))
-    oldest = 4 if config.bookings else 1  # no release with earlier rules has bookings
-    versions = [source]
-    for rules in reversed(range(oldest, SKY_RULES)) if both_rules and "rules" not in given else ():
-        with suppress(InputError):  # if these rules reject the files, no daemon can be using them
-            if (earlier := by(rules)).ids != versions[0].ids:
-                versions.insert(0, earlier)
-    return _with_setting_warnings(replace(source, earlier_rules=tuple(versions[:-1])), given)
+    rules = given.get("rules", SKY_RULES)
+    if config.constellation:
+        loaded = sky_from_constellation(config.constellation, stations)
+    else:
+        loaded = load_sky(config.catalog, stations, rules)
+    policy = policy_with(loaded.sky, given | {"rules": rules})
+    if config.bookings:
+        loaded = load_bookings(config.bookings, loaded, policy)
+    return _with_setting_warnings(PlanSource(loaded.sky, policy, loaded), given)
 
 
 def _with_setting_warnings(source: PlanSource, given: Iterable[str]) -> PlanSource:
@@ -478,9 +431,9 @@ class ContactPlanner:
         return _tick_of(now + min(span_ns, self._span_max.get(source.ids, span_ns)))
 
     async def _is_old(self, plan: ContactPlan, source: PlanSource, now: Instant) -> bool:
-        """Return whether a plan was built from elements or rules that are no longer in effect."""
+        """Return whether a plan was built from elements that are no longer in effect."""
         has_updates = source.updates.updates or source.updates.has_had_versions
-        if not (has_updates or source.earlier_rules or source.sky.history):
+        if not (has_updates or source.sky.history):
             return False
         return (await trio.to_thread.run_sync(source.at, now)).ids != (
             plan.sky_digest,

@@ -1,8 +1,4 @@
-"""Rewrites the durations, sizes and rates among a daemon's settings, before they are validated.
-
-The results are spellings that every release reads, such as `180d` for `6 months`. Flags are saved
-in that form, so a home can still be rolled back.
-"""
+"""Checks the durations among a daemon's settings, and turns its sizes and rates into numbers."""
 
 from __future__ import annotations
 
@@ -18,8 +14,6 @@ from meshd.base.units import (
     is_duration,
     parse_duration,
     parse_mebibytes,
-    portable_duration,
-    portable_size,
     rate_as_number,
     rate_key_unit,
     spell_duration,
@@ -53,8 +47,6 @@ def respell_units(document: ParsedDocument, *, is_stored: bool) -> list[KeyFault
                 continue
             elif key in (*AGES, "pass_tolerance"):
                 data[key] = respell(value)
-            elif key == "memory":
-                data[key] = _memory(value)
             elif key.endswith("_mb"):
                 data[key] = _mebibytes(value)
             else:
@@ -65,9 +57,10 @@ def respell_units(document: ParsedDocument, *, is_stored: bool) -> list[KeyFault
 
 
 def _duration(document: ParsedDocument, key: str, is_stored: bool, text: str) -> str:
-    """Respell a duration. A stored ambiguous age counts months, because deletion is final."""
+    """Check a duration. A stored ambiguous age counts months, because deletion is final."""
     try:
-        return portable_duration(text) if is_duration(text) else text
+        if is_duration(text):
+            parse_duration(text)
     except InputError as error:
         if not is_stored:
             raise
@@ -77,6 +70,7 @@ def _duration(document: ParsedDocument, key: str, is_stored: bool, text: str) ->
         message = f"{key}: {error.message}; until then it counts as {taken}{reason}"
         warn_once(document.located(document.line(key), message))
         return taken
+    return text
 
 
 def _link_rule(rule: Any, respell: Callable[[str], str]) -> Any:
@@ -90,13 +84,6 @@ def _link_rule(rule: Any, respell: Callable[[str], str]) -> Any:
 
     takes_duration = f"{name.strip()}_ns" in LinkPolicy.__annotations__
     return f"{name}={respell(value)}" if takes_duration else rule
-
-
-def _memory(text: str) -> str:
-    """Respell the setting `memory`. An invalid text is left to validation, which has its range."""
-    with suppress(InputError):
-        return portable_size(text)
-    return text
 
 
 def _mebibytes(text: str) -> int | str:

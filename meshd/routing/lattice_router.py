@@ -63,7 +63,6 @@ from meshd.routing.router import (
 )
 from protocols.bounds import ROUTED_HOP_LIMIT_MAX
 from protocols.errors import InputError, ProtocolError
-from protocols.features import OLDEST_PEER
 from protocols.forward import (
     Authenticator,
     Packet,
@@ -92,10 +91,6 @@ STATION_LINKS = 4
 
 SNAPSHOTS_MAX = 6
 """Number of ticks whose neighbourhood is cached. Leases are timed by the routes of later ticks."""
-
-
-_ENCODED_OLDEST_PEER = msgspec.msgpack.encode(OLDEST_PEER)
-"""The bytes by which a presence shows that feature, without being decoded and verified."""
 
 
 class SourceKeys(NamedTuple):
@@ -265,7 +260,7 @@ class LatticeRouter(Router):
     def takes_notices(self, packet: Packet) -> bool:
         """Look at the presence in the packet, because its source is usually unknown here."""
         carried = packet.presence if isinstance(packet, RoutedPacket) else None
-        return carried is not None and _ENCODED_OLDEST_PEER in carried.statement
+        return carried is not None
 
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
         peer = None if self._is_interrupted(node, now) else self.directory.site(node)

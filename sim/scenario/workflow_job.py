@@ -17,7 +17,6 @@ from msgspec import UNSET
 
 from protocols.bounds import BLOB_BYTES_MAX, INPUTS_MAX, SHARDS_MAX, STAGES_MAX, WORK_S_MAX
 from protocols.errors import InputError
-from protocols.features import V4_WORK_S_MAX
 from protocols.jobspec import MEMORY_MB, JobSpec, Limits, ShardSpec, StageSpec
 from protocols.types import Cid
 from sim.engine.modelled_shards import task_command
@@ -163,14 +162,11 @@ def modelled_limits(
 ) -> Limits:
     """Return limits that leave a run ten times its estimate, as far as a job may ask for that.
 
-    They exceed a day only if twice the estimate does, since nodes of release 0.4.0 then refuse.
-
     Args:
         memory_mb: The memory that the shard reserves, or 0 for none.
     """
-    wall_s_max = float(V4_WORK_S_MAX if 2 * estimate_s <= V4_WORK_S_MAX else WORK_S_MAX)
     return Limits(
-        wall_s=min(max(60.0, 10 * estimate_s), wall_s_max),
+        wall_s=min(max(60.0, 10 * estimate_s), float(WORK_S_MAX)),
         memory_mb=memory_mb or MEMORY_MB,
         checkpoint_s=checkpoint_s,
         cores=cores if cores > 1 else UNSET,

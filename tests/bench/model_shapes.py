@@ -54,13 +54,15 @@ def measure(config: dict[str, Any]) -> list[float]:
         try:
             peaks: dict[int, float] = {}
             with ThreadPoolExecutor(1) as thread:
-                serve = thread.submit(measure_process, *meshd("serve", folder, "--json")[1:])
+                serve = thread.submit(
+                    measure_process, *meshd("model", "serve", folder, "--json")[1:]
+                )
                 while not serve.done():
                     for worker in daemon.children(recursive=True):
                         peaks[worker.pid] = max(peaks.get(worker.pid, 0), _private_mb(worker))
                     time.sleep(0.2)
             prepare = serve.result()
-            ask = meshd("infer", "model", "--prompt", "w1", "--max-tokens", "2", "--json")
+            ask = meshd("model", "infer", "model", "--prompt", "w1", "--max-tokens", "2", "--json")
             stages = len(json.loads(subprocess.check_output(ask))["meshd"]["route"])
         finally:
             subprocess.run(meshd("down"), check=False, stdout=subprocess.DEVNULL)

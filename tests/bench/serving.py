@@ -97,7 +97,7 @@ def _overhead(daemons: Line, folder: Path) -> Table:
         cases[f"image of {name}"] = path, np.ones((1, 224, 224, 3), dtype)
     table = Table("frame, one hop", "bytes", "overhead p50 (ms)", "p99 (ms)", box=None)
     for what, (path, frame) in cases.items():
-        serve = [*MESHD, "serve", path, "--on", "n1", "--home", daemons.home(0)]
+        serve = [*MESHD, "model", "serve", path, "--on", "n1", "--home", daemons.home(0)]
         subprocess.run(serve, check=True, capture_output=True)
         answers = Mesh(daemons.home(0)).infer(path.stem, _paced(frame), window=1)
         spent_ms = [answer.round_trip_ms - answer.compute_ms for answer in answers][10:]
@@ -170,7 +170,7 @@ def _tunnel(daemons: Line) -> Table:
 def _chat_client(daemons: Line) -> openai.OpenAI:
     """Serve `CHAT_MODEL` on the second daemon, and return a client of the first."""
     where = ["--on", "n1", "--home", daemons.home(0)]
-    serve = [*MESHD, "serve", CHAT_MODEL, "--name", "chat", *where]
+    serve = [*MESHD, "model", "serve", CHAT_MODEL, "--name", "chat", *where]
     subprocess.run(serve, check=True, capture_output=True)
     endpoint = daemons.client(0).post("/v1/endpoint")
     direct = openai.DefaultHttpxClient(trust_env=False)
@@ -273,9 +273,11 @@ def _chat(folder: Path, pids: dict[str, int]) -> Table:
     The stage's daemon is frozen with SIGSTOP, so that it falls silent as a failed satellite would,
     without closing its connections.
     """
-    where = ["--on", ",".join(CHAIN), "--stages", "3", "--home", folder / "London"]
+    where = ["--on", ",".join(CHAIN), "--split", "3", "--home", folder / "London"]
     subprocess.run(
-        [*MESHD, "serve", CHAT_MODEL, "--name", "chat", *where], check=True, capture_output=True
+        [*MESHD, "model", "serve", CHAT_MODEL, "--name", "chat", *where],
+        check=True,
+        capture_output=True,
     )
     london = Client(folder / "London")
     stop = partial(os.kill, pids[CHAIN[1]], signal.SIGSTOP)

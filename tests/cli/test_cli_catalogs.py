@@ -49,7 +49,7 @@ def test_bad_element_sets_are_reported_and_the_rest_is_used(catalog: Path) -> No
     lines[4] = lines[4][:50]
     lines[31] = lines[31][:-1] + "x"
     catalog.write_text("\n".join(lines))
-    run = meshd("links", "SAT 1", "--catalog", str(catalog), "--from", AT, "--for", "5m", "--json")
+    run = meshd("links", "SAT 1", "--catalog", str(catalog), "--at", AT, "--for", "5m", "--json")
     assert run.code == 0
     assert [(r["line"], r["name"], r["code"]) for r in run.json["refused"]] == [
         (5, "SAT 2", "short-line"),
@@ -62,15 +62,15 @@ def test_bad_element_sets_are_reported_and_the_rest_is_used(catalog: Path) -> No
 
 @pytest.mark.long
 def test_a_valid_file_causes_no_warning(catalog: Path) -> None:
-    run = meshd("links", "SAT 1", "--catalog", str(catalog), "--from", AT, "--for", "5m", "--json")
+    run = meshd("links", "SAT 1", "--catalog", str(catalog), "--at", AT, "--for", "5m", "--json")
     assert (run.code, run.err, run.json["refused"]) == (0, "", [])
 
 
 @pytest.mark.long
 def test_stale_elements_are_warned_about_with_their_cost(catalog: Path) -> None:
     command = ("links", "SAT 1", "--catalog", str(catalog), "--for", "5m", "--json")
-    fresh = meshd(*command, "--from", "2026-01-01T23:00:00Z")
-    stale = meshd(*command, "--from", "2026-01-03T12:00:00Z")
+    fresh = meshd(*command, "--at", "2026-01-01T23:00:00Z")
+    stale = meshd(*command, "--at", "2026-01-03T12:00:00Z")
     assert fresh.err == "" and fresh.json["elements"]["median_age_s"] == 23 * 3_600
     assert stale.json["elements"] == {
         "count": 240,
@@ -81,7 +81,7 @@ def test_stale_elements_are_warned_about_with_their_cost(catalog: Path) -> None:
     assert "240 satellites above 420 km are 2.5 days from their epoch" in stale.err
     assert "expect about 10 km of along-track error, 140 km for 1 in 20" in stale.err
     assert stale.json["warnings"]
-    month_old = meshd(*command, "--from", "2026-02-01T00:00:00Z")
+    month_old = meshd(*command, "--at", "2026-02-01T00:00:00Z")
     assert (
         "a satellite's position along its orbit is unknown" in month_old.err
         and "13 km" not in month_old.err
@@ -89,7 +89,7 @@ def test_stale_elements_are_warned_about_with_their_cost(catalog: Path) -> None:
 
 
 def test_exchanged_planes_and_satellites_are_warned_about() -> None:
-    command = ("links", "London", "--from", AT, "--for", "1m", "--constellation")
+    command = ("links", "London", "--at", AT, "--for", "1m", "--constellation")
     run = meshd(*command, "D:550:53:1584/22/17")
     assert run.code == 0 and "starlink-1 is 72 planes of 22" in run.err
     assert "warning" not in meshd(*command, "starlink-1").err
@@ -104,7 +104,7 @@ def test_several_files_and_folders_are_one_sky(catalog: Path, tmp_path: Path) ->
     (folder / ".hidden").write_text("nothing")
     (tmp_path / "b.txt").write_text("\n".join(lines[300:]))
     catalogs = ("--catalog", str(folder), "--catalog", str(tmp_path / "b.txt"))
-    command = ("links", "SAT 1", "--from", AT, "--for", "5m", "--json")
+    command = ("links", "SAT 1", "--at", AT, "--for", "5m", "--json")
     assert meshd(*command, *catalogs).json == meshd(*command, "--catalog", str(catalog)).json
     config = load_config(tmp_path, {"catalog": [str(folder), str(tmp_path / "b.txt")]}, {})
     world = plan_source_of(config)
@@ -123,10 +123,10 @@ def test_a_folder_of_operator_ephemerides_is_a_sky_within_their_span(
         (tmp_path / name).write_text(operator_text(nodes, sgp4_states(e, nodes)))
     (tmp_path / "MANIFEST.txt").write_text("MEME_1\n")
     command = ("links", "starlink-2", "--catalog", str(tmp_path), "--for", "10m", "--json")
-    within = meshd(*command, "--from", "2025-06-28T01:00:00Z")
+    within = meshd(*command, "--at", "2025-06-28T01:00:00Z")
     assert (within.code, within.err) == (0, ""), within.err
     assert sorted(row["peer"] for row in within.json["links"]) == ["STARLINK-1", "STARLINK-3"]
-    beyond = meshd(*command, "--from", "2025-06-28T04:00:00Z")
+    beyond = meshd(*command, "--at", "2025-06-28T04:00:00Z")
     assert beyond.json["links"] == []
     assert "3 of 3 satellites have no position then, such as STARLINK-1" in beyond.err
     assert (
@@ -144,9 +144,7 @@ def test_a_hypatia_folder_is_a_sky_with_its_stations(tmp_path: Path) -> None:
     command = ("route", "tokyo", "Rio de Janeiro")
     route = meshd(*command, "--catalog", str(tmp_path), "--at", AT, "--json")
     assert route.code in (0, 5), route.err
-    links = meshd(
-        "links", "Tokyo", "--catalog", str(tmp_path), "--from", AT, "--for", "1h", "--json"
-    )
+    links = meshd("links", "Tokyo", "--catalog", str(tmp_path), "--at", AT, "--for", "1h", "--json")
     assert links.code == 0 and {row["peer"][:4] for row in links.json["links"]} == {"SAT "}
 
 

@@ -291,7 +291,7 @@ def assert_same_routes_offline(home: Path, sky: tuple[str, ...]) -> None:
     for options in (
         ("--timeline", "20m"),
         ("--timeline", "3m", "--step", "1s", "--by", "stable", "--stay", "5"),
-        ("--k", "2", "--disjoint", "links", "--explain"),
+        ("--paths", "2", "--disjoint", "links", "--explain"),
         ("--by", "energy"),
     ):
         run = meshd(*ends, *options, "--json", home=home)

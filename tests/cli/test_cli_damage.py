@@ -54,8 +54,8 @@ def test_no_command_prints_control_codes_of_others_and_json_keeps_them(tmp_path:
     try:
         for words in (
             ("job", "submit", str(file), "--id", "j"),
-            ("send", ODD, ODD, "--port", ODD),
-            ("recv", "-n", "1", "--port", ODD),
+            ("letter", "send", ODD, ODD, "--port", ODD),
+            ("letter", "recv", "-c", "1", "--port", ODD),
             ("ping", ODD, "--count", "1"),
             *(("job", each, "j") for each in ("show", "logs")),
             ("job", "ls"),

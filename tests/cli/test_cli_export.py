@@ -18,7 +18,7 @@ ONEWEB = EXPERIMENTS / "oneweb-2025-09-23.tle"
 SKY = ("--constellation", "iridium", "--stations", "London,Sydney", "--for", "2m")
 """Options that export two minutes of Iridium with two ground stations."""
 
-AT = ("--from", "2026-01-01T00:00:00Z")
+AT = ("--at", "2026-01-01T00:00:00Z")
 """The option that fixes the start time of an export."""
 
 

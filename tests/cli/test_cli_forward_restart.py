@@ -19,12 +19,20 @@ def test_running_and_saved_forwards_survive_a_restart(tmp_path: Path) -> None:
     up(tmp_path, "--name", "alone")
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        command = [*MESHD, "forward", f"0:alone:{port}", "--json", "--home", str(tmp_path)]
+        command = [
+            *MESHD,
+            "tunnel",
+            "forward",
+            f"0:alone:{port}",
+            "--json",
+            "--home",
+            str(tmp_path),
+        ]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as running:
             try:
-                meshd("expose", str(port), home=tmp_path)
+                meshd("tunnel", "expose", str(port), home=tmp_path)
                 (saved,) = meshd(
-                    "forward", "--detach", f"0:alone:{port}", "--json", home=tmp_path
+                    "tunnel", "forward", "--detach", f"0:alone:{port}", "--json", home=tmp_path
                 ).json
                 address = json.loads(running.stdout.readline())["address"]
                 meshd("down", home=tmp_path)
@@ -35,10 +43,15 @@ def test_running_and_saved_forwards_survive_a_restart(tmp_path: Path) -> None:
                         client.sendall(b"x")
                         with server.accept()[0] as accepted:
                             assert accepted.recv(1) == b"x"
-                assert saved["address"] in meshd("forward", "--list", home=tmp_path).out
-                removed = meshd("forward", "--remove", saved["address"], "--json", home=tmp_path)
+                assert saved["address"] in meshd("tunnel", "forward", "--list", home=tmp_path).out
+                removed = meshd(
+                    "tunnel", "forward", "--remove", saved["address"], "--json", home=tmp_path
+                )
                 assert removed.json == []
-                assert meshd("expose", str(port), "--remove", "--to", "", home=tmp_path).code == 2
+                assert (
+                    meshd("tunnel", "expose", str(port), "--remove", "--to", "", home=tmp_path).code
+                    == 2
+                )
             finally:
                 running.send_signal(signal.SIGTERM)
                 meshd("down", home=tmp_path)

@@ -111,7 +111,7 @@ def test_a_token_ends_with_its_command(folder: Path) -> None:
         process.send_signal(signal.SIGINT)
         assert process.wait(patience.HUNG_S) == 130
     assert "[unknown-invitation]" in meshd("up", "-d", "--join", token, home=folder / "b").err
-    with invitation(folder, "--minutes", "0.01") as (token, process):
+    with invitation(folder, "--lifetime", "0.6s") as (token, process):
         assert "[invitation-expired]" in process.communicate(timeout=patience.HUNG_S)[1]
     assert "[invitation-expired]" in meshd("up", "-d", "--join", token, home=folder / "b").err
     assert len(issued(folder)) == 1

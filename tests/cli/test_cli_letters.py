@@ -24,12 +24,12 @@ from tests.patience import until
 
 @pytest.mark.long
 def test_a_letter_goes_over_a_relay_and_is_read_once(mesh: Homes) -> None:
-    sent = meshd("send", "carol", "the pass is at 12:04", home=mesh["alice"])
+    sent = meshd("letter", "send", "carol", "the pass is at 12:04", home=mesh["alice"])
     assert sent.code == 0 and sent.out.startswith("delivered to carol ("), sent
-    read = meshd("recv", "--count", "1", "--json", home=mesh["carol"])
+    read = meshd("letter", "recv", "--count", "1", "--json", home=mesh["carol"])
     assert b64decode(read.json["body"]) == b"the pass is at 12:04"
     assert (read.json["name"], read.json["node"]) == ("alice", mesh.id("alice"))
-    second_read = meshd("recv", "--count", "1", "--wait", "1s", home=mesh["carol"])
+    second_read = meshd("letter", "recv", "--count", "1", "--timeout", "1s", home=mesh["carol"])
     assert_refused(second_read, 7, "time-out")
 
 
@@ -49,7 +49,7 @@ def test_an_urgent_letter_arrives_and_is_removed_only_once(mesh: Homes) -> None:
 def test_a_file_arrives_as_it_is(mesh: Homes, tmp_path: Path) -> None:
     file = tmp_path / "image.raw"
     file.write_bytes(os.urandom(150_000))
-    sent = meshd("send", "bob", "--file", str(file), "--port", "img", home=mesh["alice"])
+    sent = meshd("letter", "send", "bob", "--file", str(file), "--port", "img", home=mesh["alice"])
     assert sent.code == 0, sent
     (letter,) = Mesh(mesh["bob"]).receive("img", wait_s=1)
     assert letter.body == file.read_bytes()
@@ -60,12 +60,18 @@ def test_letters_that_cannot_be_sent(mesh: Homes, tmp_path: Path) -> None:
     big = tmp_path / "big"
     big.write_bytes(bytes(200_000))
     alice = mesh["alice"]
-    assert_refused(meshd("send", "bob", "--file", str(big), home=alice), 2, "letter-too-large")
-    assert_refused(meshd("send", "nobody", "x", home=alice), 4, "unknown-node")
-    assert_refused(meshd("send", "bob", "x", "--file", str(big), home=alice), 2, "usage")
-    assert_refused(meshd("send", "bob", "--file", "/nowhere", home=alice), 2, "unreadable-file")
-    assert_refused(meshd("send", "bob", "x", "--lifetime", "90d", home=alice), 2, "bad-request")
-    assert_refused(meshd("send", "bob", "x", "--port", "", home=alice), 2, "bad-request")
+    assert_refused(
+        meshd("letter", "send", "bob", "--file", str(big), home=alice), 2, "letter-too-large"
+    )
+    assert_refused(meshd("letter", "send", "nobody", "x", home=alice), 4, "unknown-node")
+    assert_refused(meshd("letter", "send", "bob", "x", "--file", str(big), home=alice), 2, "usage")
+    assert_refused(
+        meshd("letter", "send", "bob", "--file", "/nowhere", home=alice), 2, "unreadable-file"
+    )
+    assert_refused(
+        meshd("letter", "send", "bob", "x", "--lifetime", "90d", home=alice), 2, "bad-request"
+    )
+    assert_refused(meshd("letter", "send", "bob", "x", "--port", "", home=alice), 2, "bad-request")
     letter = Letter(77, "", "", "inbox", "", "", b"")
     with pytest.raises(NotFound, match="taken, or never came"):
         Mesh(alice).take(letter)

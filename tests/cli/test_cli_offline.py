@@ -160,7 +160,7 @@ def test_a_misspelt_name_gets_a_suggestion() -> None:
 
 
 def test_offline_links_of_a_city() -> None:
-    span = ("--from", AT, "--for", "10m")
+    span = ("--at", AT, "--for", "10m")
     answer = meshd("links", "London", "--constellation", "iridium", *span, "--json").json
     assert (answer["node"], answer["from"]) == ("London", "2026-01-01T00:00:00.000Z")
     assert answer["links"]

@@ -75,12 +75,12 @@ def test_answers_of_a_daemon_with_a_sky_fit_their_schemas(tmp_path: Path) -> Non
         for name in ("links", "status", "table"):
             check(f"/v1/{name}", client.get(f"/v1/{name}"))
         check("/v1/region", client.get("/v1/region", {"place": "London", "for": "10m"}))
-        region = ("--place", "London", "--home", str(tmp_path))
-        run = meshd("region", "run", "count", *region, "--", "true")
+        region = ("--region", "London", "--home", str(tmp_path))
+        run = meshd("service", "run", "count", *region, "--", "true")
         assert run.code == 0, run.err  # no node is there to take a turn
-        assert "count" in meshd("region", "ls", home=tmp_path).out
+        assert "count" in meshd("service", "ls", home=tmp_path).out
         check("/v1/services", client.get("/v1/services"))
-        assert meshd("region", "stop", "count", home=tmp_path).code == 0
+        assert meshd("service", "stop", "count", home=tmp_path).code == 0
         check("/v1/services/{service}", client.get("/v1/services/count"))
     finally:
         assert meshd("down", home=tmp_path).code == 0

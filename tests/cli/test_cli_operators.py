@@ -90,7 +90,7 @@ def test_a_key_that_others_may_read_is_not_used(acme: Path) -> None:
 @pytest.mark.long
 @pytest.mark.tokens
 def test_capabilities_are_granted_and_narrowed(acme: Path) -> None:
-    run = meshd("operator", "grant", "--operator", str(acme), "--hours", "2", "--json")
+    run = meshd("operator", "grant", "--operator", str(acme), "--lifetime", "2h", "--json")
     wide = run.json["capability"]
     operator_id = meshd("operator", "show", "--operator", str(acme), "--json").json["operator"]
     narrow = ("--narrow", wide, "--signer", operator_id, "--slots", "2", "--kind", "onnx")

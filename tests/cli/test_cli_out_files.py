@@ -51,14 +51,14 @@ def test_files_with_any_name_and_size_come_back(home: Path, tmp_path: Path) -> N
     assert "--out-files DIR" in meshd("job", "result", "odd", home=home).err
     assert "'out/far' is not returned" in meshd("job", "logs", "odd", home=home).out
     for _again in range(2):
-        run = meshd("job", "result", "odd", "--outputs", str(tmp_path / "got"), home=home)
+        run = meshd("job", "result", "odd", "--out-files", str(tmp_path / "got"), home=home)
         assert (run.code, run.out) == (0, "0\n1\n"), run.err
     assert contents(tmp_path / "got") == {
         "shard-0000/a/state/-é \\ \n.txt": b"x\n",
         "shard-0000/near": b"y\n",
         "shard-0000/large": bytes(20_000_000),
     }
-    blocked = meshd("job", "result", "odd", "--outputs", str(tmp_path / "private"), home=home)
+    blocked = meshd("job", "result", "odd", "--out-files", str(tmp_path / "private"), home=home)
     assert blocked.code and "cannot write" in blocked.err
 
 
@@ -172,9 +172,9 @@ def test_the_outputs_of_a_removed_job_are_removed_only_by_force(home: Path) -> N
         mesh.run(Job(command=["echo", name], publish="left"), name)
     identity = mesh.job("old")["identity"]
     mesh.remove_job("old")
-    assert "--force" in meshd("job", "rm", identity, "--outputs", home=home).err
+    assert "--force" in meshd("job", "rm", identity, "--out-files", home=home).err
     assert len(mesh.files("left")["files"]) == 2
-    assert "on 1 node" in meshd("job", "rm", identity, "--outputs", "--force", home=home).out
+    assert "on 1 node" in meshd("job", "rm", identity, "--out-files", "--force", home=home).out
     assert ["/other@" in file["name"] for file in mesh.files("left")["files"]] == [True]
 
 

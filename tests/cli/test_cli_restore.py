@@ -23,7 +23,9 @@ def test_a_lost_model_endpoint_and_allowlist_are_reported_until_mended(tmp_path:
     home = tmp_path / "home"
     up(home)
     try:
-        assert meshd("serve", str(DIGITS / "digits.onnx"), "--no-wait", home=home).code == 0
+        assert (
+            meshd("model", "serve", str(DIGITS / "digits.onnx"), "--no-wait", home=home).code == 0
+        )
         address = meshd("model", "endpoint", "--port", "0", "--json", home=home).json["base_url"]
         assert meshd("down", home=home).code == 0
         shutil.rmtree(home / "blobs")

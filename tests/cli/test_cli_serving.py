@@ -31,7 +31,7 @@ LABELS = np.load(DIGITS / "labels.npy")[:5].tolist()
 
 
 def piped(data: bytes, home: Path) -> list[int]:
-    command = [*MESHD, "infer", "digits", "--stream", "--json", "--home", str(home)]
+    command = [*MESHD, "model", "infer", "digits", "--stream", "--json", "--home", str(home)]
     run = subprocess.run(command, input=data, capture_output=True, timeout=patience.HUNG_S)
     assert run.returncode == 0, run.stderr
     return [json.loads(line)["outputs"]["label"][0] for line in run.stdout.splitlines()]
@@ -40,7 +40,7 @@ def piped(data: bytes, home: Path) -> list[int]:
 def check_a_failed_stream_keeps_its_outputs(home: Path, out: Path) -> None:
     """Stream a frame, a frame that the model rejects, a frame of two rows, and a broken line."""
     lines = f"{IMAGES[0].tolist()}\n[1, 2, 3]\n{IMAGES[1:3].tolist()}\n[1, oops\n"
-    command = [*MESHD, "infer", "digits", "--stream", "-o", str(out), "--home", str(home)]
+    command = [*MESHD, "model", "infer", "digits", "--stream", "-o", str(out), "--home", str(home)]
     run = subprocess.run(
         command, input=lines.encode(), capture_output=True, timeout=patience.HUNG_S
     )
@@ -56,12 +56,23 @@ def test_a_model_is_served_asked_in_every_way_and_stopped(mesh: Homes, tmp_path:
     frames = tmp_path / "frames.npy"
     out = tmp_path / "out.json"
     np.save(frames, IMAGES)
-    assert meshd("serve", MODEL, "--on", "carol", home=alice).out == "digits is served on carol\n"
+    assert (
+        meshd("model", "serve", MODEL, "--on", "carol", home=alice).out
+        == "digits is served on carol\n"
+    )
     try:
-        whole = meshd("infer", "digits", "--input", str(frames), "--json", home=alice)
+        whole = meshd("model", "infer", "digits", "--input", str(frames), "--json", home=alice)
         assert whole.json["outputs"]["label"] == LABELS
         rows = meshd(
-            "infer", "digits", "--input", str(frames), "--stream", "-o", str(out), home=alice
+            "model",
+            "infer",
+            "digits",
+            "--input",
+            str(frames),
+            "--stream",
+            "-o",
+            str(out),
+            home=alice,
         )
         assert "5 frames answered" in rows.err and json.loads(out.read_text())["label"] == LABELS
         check_a_failed_stream_keeps_its_outputs(alice, tmp_path / "partial.csv")
@@ -71,22 +82,34 @@ def test_a_model_is_served_asked_in_every_way_and_stopped(mesh: Homes, tmp_path:
         assert piped(arrays.getvalue(), alice) == LABELS
         lines = "\ufeff" + "".join(f"{image.tolist()}\r\n\r\n" for image in IMAGES)
         assert piped(lines.encode(), alice) == LABELS
-        assert "carol  serving  ready" in meshd("region", "status", "digits", home=alice).out
-        assert "digits" in meshd("region", "ls", home=alice).out
-        assert_refused(meshd("infer", "digits", "--input", MODEL, home=alice), 2, "bad-input")
-        assert_refused(meshd("infer", "digits", "--prompt", "hi", home=alice), 2, "usage")
-        assert_refused(meshd("serve", MODEL, home=alice), 1, "service-exists")
+        assert "carol  serving  ready" in meshd("service", "show", "digits", home=alice).out
+        assert "digits" in meshd("service", "ls", home=alice).out
+        assert_refused(
+            meshd("model", "infer", "digits", "--input", MODEL, home=alice), 2, "bad-input"
+        )
+        assert_refused(meshd("model", "infer", "digits", "--prompt", "hi", home=alice), 2, "usage")
+        assert_refused(meshd("model", "serve", MODEL, home=alice), 1, "service-exists")
     finally:
         assert meshd("model", "stop", "digits", home=alice).code == 0
-    assert_refused(meshd("infer", "digits", "--stream", home=alice), 4, "unknown-model")
-    assert_refused(meshd("serve", "no such model", "--name", "x", home=alice), 2, "missing-file")
+    assert_refused(meshd("model", "infer", "digits", "--stream", home=alice), 4, "unknown-model")
+    assert_refused(
+        meshd("model", "serve", "no such model", "--name", "x", home=alice), 2, "missing-file"
+    )
 
 
 def test_a_forward_carries_a_connection_over_a_relay_until_ctrl_c(mesh: Homes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = str(server.getsockname()[1])
-        assert port in meshd("expose", port, "--to", "alice", home=mesh["carol"]).out
-        command = [*MESHD, "forward", f"0:carol:{port}", "--json", "--home", str(mesh["alice"])]
+        assert port in meshd("tunnel", "expose", port, "--to", "alice", home=mesh["carol"]).out
+        command = [
+            *MESHD,
+            "tunnel",
+            "forward",
+            f"0:carol:{port}",
+            "--json",
+            "--home",
+            str(mesh["alice"]),
+        ]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as forward:
             try:
                 local = int(json.loads(forward.stdout.readline())["address"].rpartition(":")[2])
@@ -100,5 +123,5 @@ def test_a_forward_carries_a_connection_over_a_relay_until_ctrl_c(mesh: Homes) -
                         far.recv(1)
             finally:
                 forward.kill()
-    assert meshd("expose", port, "--remove", "--json", home=mesh["carol"]).json == []
-    assert_refused(meshd("forward", "80:carol", home=mesh["alice"]), 2, "bad-port")
+    assert meshd("tunnel", "expose", port, "--remove", "--json", home=mesh["carol"]).json == []
+    assert_refused(meshd("tunnel", "forward", "80:carol", home=mesh["alice"]), 2, "bad-port")

@@ -50,15 +50,15 @@ def test_a_read_capability_reads_and_changes_nothing(shared: str, acme: Path) ->
     reader = {"MESHD_DAEMON": shared, "MESHD_CAPABILITY": admit(acme, "read")}
     assert meshd("status", "--json", **reader).json["name"] == "erin"
     assert_refused(meshd("drain", **reader), 1, "capability-refused")
-    assert_refused(meshd("send", "erin", "x", **reader), 1, "capability-refused")
+    assert_refused(meshd("letter", "send", "erin", "x", **reader), 1, "capability-refused")
 
 
 @pytest.mark.tokens
 def test_a_manage_capability_reads_and_changes(shared: str, acme: Path) -> None:
     manager = {"MESHD_DAEMON": shared, "MESHD_CAPABILITY": admit(acme, "manage")}
     assert meshd("status", **manager).code == 0
-    assert meshd("send", "erin", "hello", "--port", "p", **manager).code == 0
-    assert meshd("recv", "--port", "p", "--count", "1", **manager).out.endswith("hello\n")
+    assert meshd("letter", "send", "erin", "hello", "--port", "p", **manager).code == 0
+    assert meshd("letter", "recv", "--port", "p", "--count", "1", **manager).out.endswith("hello\n")
 
 
 @pytest.mark.tokens

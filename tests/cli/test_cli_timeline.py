@@ -165,7 +165,7 @@ def test_other_objectives(by: str) -> None:
 @pytest.mark.long
 def test_alternatives_and_explanation() -> None:
     ends = ("London", "New York", "--constellation", "starlink-1", *AT)
-    run = meshd("route", *ends, "--k", "3", "--explain", "--json")
+    run = meshd("route", *ends, "--paths", "3", "--explain", "--json")
     paths = [row["path"] for row in run.json["alternatives"]]
     assert len(paths) == 3
     assert len({site for path in paths for site in path[1:-1]}) == sum(len(p) - 2 for p in paths)
@@ -173,7 +173,7 @@ def test_alternatives_and_explanation() -> None:
     assert len(explanation["contacts"]) == run.json["hops"]
     assert explanation["next_best"]["longer_ms"] > 0
     assert all(cut["why_not"] and cut["saves_ms"] > 0 for cut in explanation["shortcuts"])
-    text = meshd("route", *ends, "--k", "2", "--disjoint", "links", "--explain")
+    text = meshd("route", *ends, "--paths", "2", "--disjoint", "links", "--explain")
     assert "2 paths that share no link" in text.err
     text = text.out
     assert "ends first" in text and "next best" in text and "not used" in text
@@ -224,8 +224,8 @@ def test_a_contact_plan_needs_no_orbits(plan_file: str) -> None:
         ((*KUIPER, "--step", "1s"), 2, "usage"),
         ((*KUIPER, "--by", "stable"), 2, "usage"),
         ((*KUIPER, "--by", "beauty"), 2, "bad-objective"),
-        ((*KUIPER, "--timeline", "1h", "--k", "2"), 2, "usage"),
-        ((*KUIPER, "--k", "99"), 2, "bad-count"),
+        ((*KUIPER, "--timeline", "1h", "--paths", "2"), 2, "usage"),
+        ((*KUIPER, "--paths", "99"), 2, "bad-count"),
         ((*KUIPER, "--disjoint", "planes"), 2, "usage"),
         ((*KUIPER, "--timeline", "32d"), 2, "bad-duration"),
         ((*KUIPER, "--timeline", "10s", "--step", "0s"), 2, "bad-step"),

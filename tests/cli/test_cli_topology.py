@@ -40,8 +40,8 @@ def test_topology_prints_metrics_and_compares_with_a_saved_plan(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     saved = tmp_path / "iridium.plan"
-    sky = ("--constellation", "iridium", "--stations", "London", "--from", "2026-06-28T12:00:00Z")
-    options = (*sky, "--for", "1h", "--json", "--save", str(saved))
+    sky = ("--constellation", "iridium", "--stations", "London", "--at", "2026-06-28T12:00:00Z")
+    options = (*sky, "--for", "1h", "--json", "--out", str(saved))
     metrics = json.loads(run_topology(monkeypatch, capsys, *options))
     assert metrics.keys() >= KEYS
     assert metrics["satellites"] == 66 and metrics["plan_bytes"] == saved.stat().st_size
@@ -84,8 +84,8 @@ def test_changes_by_newer_elements_are_counted(
 def test_the_default_output_is_a_table(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    options = ("--constellation", "starlink-3", "--policy", "fitted", "--for", "20m")
-    text = run_topology(monkeypatch, capsys, *options, "--from", "2026-06-28T12:10:00Z")
+    options = ("--constellation", "starlink-3", "--isl", "fitted", "--for", "20m")
+    text = run_topology(monkeypatch, capsys, *options, "--at", "2026-06-28T12:10:00Z")
     assert "largest component" in text and "acquisitions" in text
 
 
@@ -93,14 +93,14 @@ def test_the_default_output_is_a_table(
     ("options", "code"),
     [
         ((), "usage"),
-        (("--constellation", "iridium", "--policy", "best"), "bad-policy"),
+        (("--constellation", "iridium", "--isl", "best"), "bad-policy"),
         (("--constellation", "iridium", "--against", "/nowhere"), "missing-file"),
         (("/nowhere",), "unreadable-file"),
         (("--constellation", "iridium", "--for", "40d"), "bad-duration"),
         (("--constellation", "iridium", "--terminals", "0"), "bad-policy"),
         (("--constellation", "iridium", "--antennas", "0"), "bad-policy"),
-        (("--constellation", "iridium", "--for", "1m", "--save", "/nowhere/x"), "unwritable-file"),
-        (("--constellation", "iridium", "--for", "1m", "--save", "."), "unwritable-file"),
+        (("--constellation", "iridium", "--for", "1m", "--out", "/nowhere/x"), "unwritable-file"),
+        (("--constellation", "iridium", "--for", "1m", "--out", "."), "unwritable-file"),
     ],
 )
 def test_bad_topology_options_are_refused(

@@ -195,7 +195,7 @@ def test_the_manual_finds_its_example_files_without_a_checkout(capfd) -> None:
 def test_an_option_after_a_script_is_not_taken_from_it(option: str) -> None:
     with pytest.raises(InputError, match=r"write: meshd run \./x\.py -- "):
         run_here("run", "./x.py", *option.split())
-    for line in (f"--memory-mb 99 {option} x.py", f"x.py -- {option}", f"x.py {option} -- a"):
+    for line in (f"--memory 99 {option} x.py", f"x.py -- {option}", f"x.py {option} -- a"):
         with pytest.raises(InputError) as refusal:
             run_here("run", *line.split())
         assert refusal.value.code != "usage"  # The script is missing.

@@ -20,7 +20,7 @@ NOON = "2027-03-01T12:00:00Z"
 def test_london_reaches_sydney_over_links_that_links_lists() -> None:
     route = meshd("route", "London", "Sydney", *FILED, "--at", NOON, "--json").json
     assert route["hops"] <= 14 and 60 < route["one_way_ms"] < 68
-    period = ("--from", NOON, "--for", "10s", "--stations", "London", "--json")
+    period = ("--at", NOON, "--for", "10s", "--stations", "London", "--json")
     listed = meshd("links", route["path"][1], *FILED, *period).json["links"]
     ranges_km = {row["peer"]: row["range_km"] for row in listed}
     assert ranges_km["London"] == route["legs"][0]["range_km"]
@@ -48,14 +48,14 @@ def test_a_region_shows_a_few_of_its_satellites_and_counts_the_rest() -> None:
 
 
 def test_topology_says_that_it_sampled() -> None:
-    starcloud = ("--constellation", "starcloud", "--policy", "lattice")
-    answer = meshd("topology", *starcloud, "--from", NOON, "--for", "1m", "--json").json
+    starcloud = ("--constellation", "starcloud", "--isl", "lattice")
+    answer = meshd("topology", *starcloud, "--at", NOON, "--for", "1m", "--json").json
     assert (answer["policy"], answer["largest_component"]) == ("lattice", 1.0)
     assert answer["sampled"]["satellites"] < answer["satellites"] == 88_000
 
 
 @pytest.mark.parametrize(
-    "command", ["export ion", "topology --save plan", "route London Sydney --k 2"]
+    "command", ["export ion", "topology --out plan", "route London Sydney --paths 2"]
 )
 def test_what_needs_a_contact_plan_is_refused(command: str) -> None:
     run = meshd(*command.split(), *FILED)

@@ -111,14 +111,14 @@ def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> Non
     command = [sys.executable, "-c", WITH_OFFSET, "up", "--name", "a", "--home", home, offset]
     daemon = subprocess.Popen(command)
     try:
-        patience.until(lambda: meshd("send", "a", "before", home=home).code == 0, 30)
+        patience.until(lambda: meshd("letter", "send", "a", "before", home=home).code == 0, 30)
         before = meshd("id", "--json", home=home).json
         offset.touch()
         patience.until(lambda: "clock-reset     seconds=3600" in meshd("events", home=home).out, 20)
         now = parse_instant(meshd("status", "--json", home=home).json["mission_time"])
         assert abs(time.time_ns() - HOUR - now) < 5 * MINUTE
         assert meshd("id", "--json", home=home).json == before
-        assert meshd("recv", "--count", "1", "--raw", home=home).out == "before"
+        assert meshd("letter", "recv", "--count", "1", "--raw", home=home).out == "before"
     finally:
         daemon.terminate()
         patience.communicate(daemon, 30)
@@ -158,7 +158,7 @@ def test_a_waiting_letter_outlasts_steps_of_twenty_years_in_both_directions(tmp_
     try:
         patience.until(lambda: days_left() == [] and meshd("status", home=other).code == 0, 30)
         meshd("connect", meshd("id", "--address", home=other).out.strip(), home=home)
-        patience.until(lambda: meshd("send", "b", "first", home=home).code == 0, 30)
+        patience.until(lambda: meshd("letter", "send", "b", "first", home=home).code == 0, 30)
         peer.kill()
         peer.wait()
         sent = meshd("letter", "send", "b", "hello", "--no-wait", "--lifetime=2d", home=home)

@@ -31,7 +31,7 @@ from meshd.orbits.sky.element_schedule import ORBIT_TTL_NS, TICK_NS, orbit_of
 from protocols.client import Kept, Permit, Status, Submit
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, ShardSpec
-from protocols.types import HOUR, MINUTE, SECOND, JobId, NodeId
+from protocols.types import HOUR, MINUTE, JobId, NodeId
 from tests import patience
 from tests.daemon import operator_meshes
 from tests.daemon.client_streams import ask
@@ -75,7 +75,7 @@ async def test_a_revoked_node_loses_its_links_everywhere_and_for_good(
     fast_group.join(b, c)
     await until(lambda: linked(a, b) and linked(b, c))
     await until(lambda: len(a.node.cluster.directory.members) == 3)
-    (record,) = acme.revoke(c.identity.node_id, fast_group.shared.clock.now()).statements
+    (record,) = acme.revoke(c.identity.node_id).statements
     assert await a.api.records.load(RecordsRequest([msgspec.msgpack.encode(record)])) == ACCEPTED
     await until(lambda: not linked(b, c))  # by gossip
     await until(lambda: c.identity.node_id not in a.node.cluster.directory.members)
@@ -334,23 +334,20 @@ def test_an_operators_key_stays_private(tmp_path: Path) -> None:
         CertificateAuthority.open(tmp_path)
 
 
-def test_serials_and_sequences_are_never_used_twice(tmp_path: Path) -> None:
+def test_serials_are_never_used_twice(tmp_path: Path) -> None:
     acme = CertificateAuthority.init(tmp_path / "acme", "acme", ())
     node = NodeId(acme.id)
     serials = [acme.certify(node, "", (), 0, DAY)[1].serial for _ in range(2)]
     again = CertificateAuthority.open(acme.folder)
     serials.append(again.certify(node, "", (), 0, DAY)[1].serial)
     assert len(set(serials)) == 3
-    first = again.revoke(str(serials[1]), SECOND)
-    second = CertificateAuthority.open(acme.folder).revoke(node, SECOND)
+    first = again.revoke(str(serials[1]))
+    second = CertificateAuthority.open(acme.folder).revoke(node)
     assert [certificate.serial for certificate in first.matching] == [serials[1]]
-    statements = [msgspec.msgpack.decode(each.listed.statement) for each in (first, second)]
-    assert [(statement[1], statement[4][1]) for statement in statements] == [
-        (1, [serials[1]]),
-        (2, sorted(serials)),
-    ]
+    assert len(first.statements) == 1
+    assert sorted(each.serial for each in second.matching) == sorted(serials)
     with pytest.raises(NotFound):
-        again.revoke("77", SECOND)
+        again.revoke("77")
 
 
 @pytest.mark.parametrize(

@@ -51,7 +51,7 @@ def test_bookings_are_a_setting_that_needs_a_contact_plan(tmp_path: Path) -> Non
     with pytest.raises(InputError, match="bookings need a constellation"):
         load_config(tmp_path, {}, {})
     config = replace(IN_VIEW, bookings=load_config(tmp_path, {"constellation": "x"}, {}).bookings)
-    source = plan_source_of(config, both_rules=True)
+    source = plan_source_of(config)
     assert source.at(NOON).sky.booked.passes == (("Oslo", "s-1-1", NOON, NOON + 5 * MINUTE),)
     with pytest.raises(InputError, match="cannot use booked passes"):
         plan_source_of(replace(config, constellation="D:550:53:1584/72/1", isl="lattice", link=()))

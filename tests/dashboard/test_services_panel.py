@@ -25,7 +25,10 @@ def test_a_model_is_shown_as_it_moves(browser: Browser, tmp_path: Path) -> None:
             expect(page.locator("#why").get_by_role("button", name="b", exact=True)).to_have_count(
                 1
             )
-            assert meshd("serve", str(DIGITS / "digits.onnx"), "--on", "b,a", home=a).code == 0
+            assert (
+                meshd("model", "serve", str(DIGITS / "digits.onnx"), "--on", "b,a", home=a).code
+                == 0
+            )
             assert len(list(Mesh(a).infer("digits", np.zeros((3, 64))))) == 3
             expect(page.get_by_label("Clients of digits")).to_contain_text("3 answersfrom b")
         expect(page.get_by_label("Handovers of digits")).to_contain_text("b to a")

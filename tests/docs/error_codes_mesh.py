@@ -373,11 +373,11 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "stale-revocations": (
             "The mesh has a later list of revoked certificates, so this one is not in force.",
-            "Revoke again, with a command and a daemon of release 0.7.0 or later.",
+            "Revoke again, with an upgraded `meshd` command.",
         ),
         "revocations-full": (
-            "The operator's revocation list is full, or a node's set of its revocations.",
-            "The list has room when revoked certificates expire. A full set needs a new operator.",
+            "A node's set of one operator's revocations is full.",
+            "Move the mesh to a new operator.",
         ),
         "bad-record": (
             "The record is malformed, or of a type that cannot be published manually.",

@@ -552,7 +552,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "answers-unsupported": (
             "The program wrote answers that a guardian cannot store. The request was not applied.",
-            "Upgrade the guardians, and send the request with a new id.",
+            "Upgrade the service's leader, and send the request with a new id.",
         ),
         "services-full": (
             "The daemon has its maximum number of services or models.",
@@ -563,8 +563,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Give one of the identities in the message.",
         ),
         "old-guardian": (
-            "A guardian of the service runs a release that has no updates or logs.",
-            "Upgrade the guardians that the message names.",
+            "The service's leader runs an earlier release, and does not know all guardians.",
+            "Upgrade that leader.",
         ),
         "request-exists": (
             "A service has had a request with this id and another text.",

@@ -348,18 +348,6 @@ OPERATORS = (
         "revocations-full",
     ),
     Limit(
-        "attempts to publish a revocation list",
-        "meshd.cli:ATTEMPTS_MAX",
-        "",
-        "stale-revocations",
-    ),
-    Limit(
-        "revoked certificates of one operator that have not expired",
-        "protocols:REVOKED_MAX",
-        "",
-        "revocations-full",
-    ),
-    Limit(
         "nodes for which one daemon holds renewals",
         "meshd.network.membership:RENEWALS_MAX",
         "",

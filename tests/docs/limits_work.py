@@ -24,11 +24,7 @@ JOBS = (
         "bad-job",
     ),
     Limit("time limit or estimate of a shard", "protocols:WORK_S_MAX", "s", "bad-job-file"),
-    Limit("the same on a node of release 0.4.0", "protocols:V4_WORK_S_MAX", "s", "no-candidates"),
     Limit("deadline of a job", "protocols:DEADLINE_S_MAX", "s", "bad-job-file"),
-    Limit(
-        "the same on a node of release 0.4.0", "protocols:V4_DEADLINE_S_MAX", "s", "no-candidates"
-    ),
     Limit("memory that a node offers", "meshd.host:MEMORY_MB_MAX", "MiB", "bad-config"),
     Limit("compute speed that a node declares", "protocols:DECLARED_SPEED_MAX", "", "bad-config"),
     Limit("nodes whose speeds a coordinator fits", "meshd.scheduler.placement:FITTED_NODES_MAX"),

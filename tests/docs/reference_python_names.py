@@ -1,36 +1,29 @@
-"""Generates the page of offered Python names from the releases' surfaces and from today's code."""
+"""Generates the page of offered Python names from the latest release and from today's code."""
 
 from __future__ import annotations
 
-import inspect
-from dataclasses import dataclass, field
-from importlib import import_module
+from collections import defaultdict
 
 from tests.docs.markdown_tables import ROOT, code, page, table
 from tests.released.python_names import (
-    HANDED,
     INSIDE,
-    PACKAGES,
-    find,
     frozen_names,
     parse_line,
     python_names,
 )
 
 INTRODUCTION = """\
-A program may rely on the names on this page. Once a release has offered a name, it works in every
-later release, with its arguments. A call that passes more than twenty arguments of `JobSpec` by
-position is the exception: `live_output` has had another position since 0.3.0.
+A program may rely on the names on this page, with their arguments. They work in the next release
+too, unless the [changelog](../changelog.md) has a step for one.
 
-A release offers what its client exports, the errors, the interfaces below, and whatever its manual,
-its examples or its bundled experiments import. Every module path of a release keeps importing too.
+meshd offers what its client exports, the errors, the interfaces below, and whatever its manual, its
+examples or its bundled experiments import.
 
-**A name that no release offered is internal, and may change or go without an alias.** That includes
-the other contents of the modules below, the exports of other packages, and the classes and
-constants to which the design pages and the protocol's tables point.
+**Any other name is internal, and may change, move or go without an alias.** That includes the other
+contents of the modules below, the exports of other packages, and the classes and constants to which
+the design pages and the protocol's tables point.
 
-`help()` shows the arguments of a name. The column "since" gives the first release that offered it,
-and some of its members may be younger."""
+`help()` shows the arguments of a name."""
 """The opening text of the page."""
 
 SECTIONS = {
@@ -109,66 +102,29 @@ SECTIONS = {
 """Each section's opening text, the beginnings of its names, and the objects that it hands over."""
 
 
-@dataclass
-class Offer:
-    """One offered object."""
-
-    since: str
-    owners: list[str] = field(default_factory=list)
-    """The names under which it was offered. The last one is the preferred name."""
-    members: set[str] = field(default_factory=set)
-
-    @property
-    def cells(self) -> tuple[str, str]:
-        return ", ".join(map(code, sorted(self.members))), self.since
-
-
 def render() -> str:
     """Return the page as Markdown."""
-    offers = {offer.owners[-1]: offer for offer in _offers()}
+    offers: dict[str, set[str]] = defaultdict(set)
+    for owner, member, _ in map(parse_line, [*frozen_names(), *python_names(ROOT)]):
+        offers[owner] |= {member} if member else set()
+
+    def members(owner: str) -> str:
+        return ", ".join(map(code, sorted(offers.pop(owner))))
+
     parts = [INTRODUCTION]
     for title, (opening, beginnings, handed) in SECTIONS.items():
         parts += [f"## {title}", opening]
         names = sorted(owner for owner in offers if ":" in owner and owner.startswith(beginnings))
-        if imported := [_row(offers.pop(owner)) for owner in names]:
-            parts.append(table(("name", "members", "since", "also imported as"), imported))
-        if rows := [(text, *offers.pop(owner).cells) for owner, text in handed.items()]:
-            parts.append(table(("object", "members", "since"), rows))
+        if rows := [(code(name.replace(":", ".").rstrip(".")), members(name)) for name in names]:
+            parts.append(table(("name", "members"), rows))
+        if rows := [(text, members(owner)) for owner, text in handed.items()]:
+            parts.append(table(("object", "members"), rows))
     assert not offers, f"no section has {sorted(offers)}"
     inside = [(code(start), ", ".join(map(code, paths))) for start, paths in INSIDE.items()]
     parts += [
         "## Inside a world",
         "A synchronous experiment can inspect every node. What the bundled experiments read there "
-        "stays, so that they keep running. The names of 0.1.0 exist only in an experiment.",
+        "stays, so that they keep running.",
         table(("object", "attributes"), inside),
     ]
     return page("Offered Python names", "`tests/released/python_names.py`", *parts)
-
-
-def _row(offer: Offer) -> tuple[str, ...]:
-    *others, name = (code(owner.replace(":", ".").rstrip(".")) for owner in offer.owners)
-    return name, *offer.cells, ", ".join(others)
-
-
-def _offers() -> list[Offer]:
-    """Return what any release or today's code offers, with the names of one object together."""
-    offers: dict[object, Offer] = {}
-    for version, lines in (frozen_names() | {"the next release": python_names(ROOT)}).items():
-        for owner, member, _ in map(parse_line, lines):
-            offer = offers.setdefault(_identity(owner), Offer(version))
-            offer.owners = [*(each for each in offer.owners if each != owner), owner]
-            offer.members |= {member} if member else set()
-    for offer in offers.values():
-        offer.owners.sort(key=lambda owner: owner.startswith("meshd.client:"))
-    return list(offers.values())
-
-
-def _identity(owner: str) -> object:
-    """Return a key that is equal for all names of one object."""
-    if owner in HANDED:
-        return owner
-    found = find(owner)
-    if inspect.ismodule(found) or getattr(found, "__module__", "").partition(".")[0] in PACKAGES:
-        return id(found)
-    module, _, name = owner.partition(":")  # Equal constants may be one object.
-    return import_module(module).__name__, name

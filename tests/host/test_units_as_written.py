@@ -61,18 +61,18 @@ def test_a_stored_ambiguous_setting_warns_and_deletes_nothing_early(
     assert "line 1: files_max_age: '6M' is ambiguous" in capsys.readouterr().err
 
 
-def test_flags_are_saved_as_earlier_releases_read_them(tmp_path: Path) -> None:
+def test_durations_and_sizes_are_saved_as_written(tmp_path: Path) -> None:
     cases = {
-        "files_max_age": ("6 months", "180d"),
-        "results_max_age": ("24h", "24h"),
-        "pass_tolerance": ("1us", "0.001ms"),
-        "memory": ("65536kB", "64M"),
+        "files_max_age": ("6 months", "6 months"),
+        "pass_tolerance": ("1us", "1us"),
+        "memory": ("65536kB", "65536kB"),
         "blobs_max_mb": ("2G", 2_048),
-        "link": (["acquisition=15 sec"], ["acquisition=15s"]),
+        "link": (["acquisition=15 sec"], ["acquisition=15 sec"]),
     }
     flags = {key: given for key, (given, _) in cases.items()}
     remember(tmp_path, load_config(tmp_path, flags, {}), flags)
     assert read_settings(tmp_path) == {key: saved for key, (_, saved) in cases.items()}
+    assert load_config(tmp_path, {}, {}) == load_config(tmp_path, flags, {})
 
 
 @pytest.mark.parametrize("table", ["", "[stages.first]"])

@@ -228,7 +228,7 @@ def test_packet_of_the_peer_in_the_name_of_another_is_refused(scene: Scene) -> N
 
 def test_letter_of_the_peer_is_read_at_the_third(scene: Scene) -> None:
     assert scene.peer.step("letter")["receipt"] == ["receipt", "js-1", "ok"]
-    read = meshd("recv", "--count", "1", "--json", home=scene.homes["far"])
+    read = meshd("letter", "recv", "--count", "1", "--json", home=scene.homes["far"])
     assert read.code == 0, read.err
     sender = scene.peer.step("listening")["node"]
     assert (read.json["node"], b64decode(read.json["body"])) == (sender, b"from js")

@@ -115,8 +115,8 @@ def test_a_large_blob_is_fetched(homes: tuple[Path, Path], tmp_path: Path) -> No
 
 
 def test_a_letter_arrives(homes: tuple[Path, Path]) -> None:
-    run(*MESHD, "send", "b", "hello", "--home", homes[0])
-    assert run(*MESHD, "recv", "--count", "1", "--raw", "--home", homes[1]) == "hello"
+    run(*MESHD, "letter", "send", "b", "hello", "--home", homes[0])
+    assert run(*MESHD, "letter", "recv", "--count", "1", "--raw", "--home", homes[1]) == "hello"
 
 
 def test_the_doctor_knows_that_a_daemon_takes_more_than_256_files(homes: tuple[Path, Path]) -> None:

@@ -66,7 +66,7 @@ def test_a_dialled_laptop_moves_and_is_later_started_elsewhere(listen: str, tmp_
         assert meshd("job", "submit", str(DIGITS / "digits.job.toml"), home=server).code == 0
 
         move(network, LAPTOP, "10.77.0.30")
-        assert meshd("send", "laptop", "moved?", "--lifetime", "2m", home=box).code == 0
+        assert meshd("letter", "send", "laptop", "moved?", "--lifetime", "2m", home=box).code == 0
         assert address_of(laptop).startswith("/ip4/10.77.0.30/tcp/4001/p2p/")
         run(*network.inside(SERVER), "bash", "-c", ": </dev/tcp/10.77.0.30/4001")
         assert "addresses-changed" in meshd("events", home=laptop).out
@@ -77,7 +77,7 @@ def test_a_dialled_laptop_moves_and_is_later_started_elsewhere(listen: str, tmp_
         assert "address  /ip4/10.77.0.31/tcp/4001/" in again.err
         assert ("no longer has /ip4/10.77.0.3/" in again.err) == listen.startswith("10.")
         until(lambda: reaches(laptop, "box"), 20)
-        assert meshd("send", "box", "here", "--lifetime", "2m", home=laptop).code == 0
+        assert meshd("letter", "send", "box", "here", "--lifetime", "2m", home=laptop).code == 0
 
 
 def test_nodes_link_over_link_local_addresses_with_a_zone(tmp_path: Path) -> None:

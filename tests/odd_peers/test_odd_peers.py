@@ -17,7 +17,7 @@ from meshd.scheduler.jobs import replicated_rows, states
 from meshd.scheduler.jobs.coordinator import coordinator
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
-from protocols import features, record
+from protocols import features, jobspec, record
 from protocols.bounds import Epoch
 from protocols.cipher import encrypt_packet
 from protocols.forward import Hop, Packet
@@ -137,12 +137,12 @@ def with_features(links: str, **given: tuple[str, ...]) -> World:
     return world
 
 
-def test_a_statement_of_a_later_kind_travels_unchanged_but_not_to_the_first_release() -> None:
-    world = with_features("abcd", d=())
+def test_a_statement_of_a_later_kind_travels_unchanged() -> None:
+    world = with_features("abcd")
     later, tag = signed(world, "a", ["weather", {"x": 1}]), tag_of(world.host("a").id, "weather")
     assert a_sends_b(world, encode(Records((later,))))
     assert world.node("c").gossip.tables().statements.get(tag).record == later
-    assert world.node("d").gossip.tables().statements.get(tag) is None
+    assert world.node("d").gossip.tables().statements.get(tag).record == later
 
 
 def test_later_fields_of_a_packet_pass_a_relay_and_its_restart() -> None:
@@ -199,11 +199,10 @@ def test_a_simulated_job_with_an_unknown_field_is_refused() -> None:
 
 
 def test_a_field_that_is_added_to_a_job_is_unset_unless_used() -> None:
+    parts = ("JobSpec", "StageSpec", "ShardSpec", "File", "Limits", "PlacementSpec", "RegionSpec")
+    fields = {name: msgspec.structs.fields(getattr(jobspec, name)) for name in parts}
     always_sent = {
-        part.__name__: sum(
-            field.default is not msgspec.UNSET for field in msgspec.structs.fields(part)
-        )
-        for part in features.JOB_PARTS
+        name: sum(field.default is not msgspec.UNSET for field in fields[name]) for name in parts
     }
     assert always_sent == {  # as in 0.1.0
         "JobSpec": 17,

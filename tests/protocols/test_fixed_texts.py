@@ -1,4 +1,4 @@
-"""The texts that release 0.9.0 writes and reads as data keep their wording."""
+"""The texts that release 0.10.0 writes and reads as data keep their wording."""
 
 from protocols import fixed_texts
 

@@ -18,10 +18,8 @@ import enum
 import inspect
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import cache
 from importlib import import_module
-from operator import attrgetter
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
@@ -90,8 +88,8 @@ looks like `"sim.world:World": ("run_for",)`, and may go once a release has froz
 
 INSIDE = {
     "world": (
-        *("harm.table", "injector.table", "medium.bytes_carried", "options.parameters"),
-        *("recorder.jobs", "recorder.notes", "recorder.sent", "tally.jobs", "tally.notes"),
+        *("injector.table", "medium.bytes_carried", "options.parameters"),
+        *("recorder.jobs", "recorder.notes", "recorder.sent"),
     ),
     "world.host(name)": (
         *("blobs.put", "config.site", "config.work"),
@@ -99,20 +97,18 @@ INSIDE = {
     ),
     "world.node(name)": (
         *("config.node", "membership.gone", "membership.verdict"),
-        *("neighbours.link_to", "neighbours.ready_link", "services.view"),
+        *("neighbours.ready_link", "services.view"),
     ),
     "world.node(name).router": (
-        *("delays_at", "delays_from", "directory.members", "directory.site", "members"),
-        *("peek_delays_from", "predict", "site"),
+        *("delays_from", "directory.members", "directory.site", "peek_delays_from", "predict"),
     ),
     "world.node(name).scheduler": (
-        *("guards.guardians", "holder.supply", "holder.view", "replicator.members_of"),
-        *("runner.supply", "runner.view", "sink.view"),
+        *("replicator.members_of", "runner.supply", "runner.view", "sink.view"),
     ),
     "world.node(name).scheduler.coordinator.store.jobs[job]": ("split",),
     "world.job(job)": ("row.ended_at", "row.status", "row.submitted_at", "shards"),
 }
-"""What the experiments of the releases read inside a world, by the expression that leads there."""
+"""What the latest release's experiments read inside a world, by the expression that leads there."""
 
 _LINE = re.compile(rf"{PREFIX}((?:[\w.]+:)?\w*)(?:\.(\w+))?(?:\((.*)\))?")
 _FENCED = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -148,12 +144,10 @@ def python_names(root: Path) -> list[str]:
 
 
 @cache
-def frozen_names() -> dict[str, list[str]]:
-    """Return the frozen lines of each release, the oldest release first."""
-    return {
-        path.parent.name: re.findall(rf"^{PREFIX}.*", path.read_text("utf-8"), re.MULTILINE)
-        for path in frozen_files("surface.txt")
-    }
+def frozen_names() -> list[str]:
+    """Return the lines that the latest release has frozen."""
+    text = frozen_files("surface.txt")[-1].read_text("utf-8")
+    return re.findall(rf"^{PREFIX}.*", text, re.MULTILINE)
 
 
 def parse_line(line: str) -> tuple[str, str | None, str | None]:
@@ -181,25 +175,9 @@ def fault_of(line: str) -> str | None:
     if arguments is None:
         return None
     today = _arguments(found, member)
-    calls = _promised_calls(owner, member, arguments)
-    if today is not None and all(accepts(today, call) for call in calls):
+    if today is not None and accepts(today, arguments):
         return None
     return f"takes ({today})"
-
-
-def _promised_calls(owner: str, member: str | None, arguments: str) -> list[str]:
-    """Return the lists of arguments that a line promises, which is usually just its own.
-
-    Up to 0.9.0, some methods of `AsyncMesh` passed `**options` on to `Mesh`. That promises the
-    arguments which any release's `Mesh` took, and not arbitrary keywords.
-    """
-    named, stars, _ = arguments.partition("**")
-    if owner != "meshd.client:AsyncMesh" or not stars:
-        return [arguments]
-    start = f"{PREFIX}meshd.client:Mesh.{member}("
-    blocking = {line for lines in frozen_names().values() for line in lines if start in line}
-    assert blocking, f"no release has frozen Mesh.{member}"
-    return [named.removesuffix(", "), *(line[len(start) : -1] for line in sorted(blocking))]
 
 
 def accepts(today: str, earlier: str) -> bool:
@@ -262,8 +240,8 @@ def _named(texts: list[str]) -> Iterator[str]:
 
 def _listed_members(owner: str) -> set[str]:
     """Return the members of an owner that the latest release froze, and its `NEW_MEMBERS`."""
-    *_, latest = frozen_names().values()
-    frozen = (parse_line(line)[1] for line in latest if line.startswith(f"{PREFIX}{owner}."))
+    start = f"{PREFIX}{owner}."
+    frozen = (parse_line(line)[1] for line in frozen_names() if line.startswith(start))
     return {*frozen, *NEW_MEMBERS.get(owner, ())}
 
 
@@ -317,9 +295,6 @@ def _is_ours(value: Any) -> bool:
 def _arguments(found: Any, member: str | None) -> str | None:
     """Return the arguments of a function, a method or a constructor, or None for anything else."""
     function = getattr(found, member, None) if member else found
-    if isinstance(function, property) and isinstance(function.fget, attrgetter):  # an alias
-        with suppress(AttributeError):  # It leads to an attribute of an instance.
-            function = function.fget(found)
     if not callable(function) or not _is_ours(function) or isinstance(function, enum.EnumType):
         return None
     try:

@@ -15,8 +15,8 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 def check_same_plan(folder: Path, version: str, rules: int, *words: str) -> None:
     old, new = folder / "old.plan", folder / "new.plan"
-    MixedMesh(folder, version).released("topology", *words, "--save", str(old))
-    assert meshd("topology", *words, "--link", f"rules={rules}", "--save", str(new)).code == 0
+    MixedMesh(folder, version).released("topology", *words, "--out", str(old))
+    assert meshd("topology", *words, "--link", f"rules={rules}", "--out", str(new)).code == 0
     assert old.read_bytes() == new.read_bytes()
 
 
@@ -26,7 +26,7 @@ def test_a_catalogue_has_the_plan_of_0_1_0(tmp_path: Path, policy: str) -> None:
     lines = (EXPERIMENTS / "oneweb-2025-09-23.tle").read_text().splitlines(keepends=True)
     sets = ["".join(lines[at : at + 3]) for at in range(0, 3 * 651, 3)]
     (tmp_path / "sky.tle").write_text("".join(reversed(sets)))
-    words = str(tmp_path / "sky.tle"), "--stations", "Oslo", "--policy", policy
+    words = str(tmp_path / "sky.tle"), "--stations", "Oslo", "--isl", policy
     check_same_plan(tmp_path, "0.1.0", 1, *words)
     compared = meshd("topology", *words, "--against", str(tmp_path / "old.plan"), "--json")
     assert "changes" in compared.json
@@ -39,5 +39,5 @@ def test_a_catalogue_has_the_plan_of_0_1_0(tmp_path: Path, policy: str) -> None:
 def test_a_formation_has_the_plan_of_the_release(
     tmp_path: Path, version: str, rules: int, link: tuple[str, ...]
 ) -> None:
-    words = "--constellation", "suncatcher", "--from", "2026-01-01T12:00:00Z", *link
+    words = "--constellation", "suncatcher", "--at", "2026-01-01T12:00:00Z", *link
     check_same_plan(tmp_path, version, rules, *words)

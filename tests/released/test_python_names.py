@@ -1,4 +1,4 @@
-"""The Python names that a release offered still work, with their arguments."""
+"""The Python names that the latest release offered still work, with their arguments."""
 
 from __future__ import annotations
 
@@ -6,14 +6,10 @@ import subprocess
 import sys
 from operator import attrgetter
 
-import msgspec
 import pytest
 
-from meshd.client import AsyncMesh, Mesh
 from meshd.scheduler.jobs.coordinator.split import ChildJob, SplitState
-from protocols.jobspec import JobSpec, Placement, Region, ShardSpec, Stage
 from protocols.types import SECOND
-from sim import released_names
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 from tests.released.mixed_mesh import ROOT
@@ -31,17 +27,15 @@ from tests.released.surface import surface
 FROZEN = frozen_names()
 
 
-@pytest.mark.parametrize("version", FROZEN)
-def test_every_offered_name_works_with_its_arguments(version: str) -> None:
-    released_names.install()  # as for any experiment
-    assert len(FROZEN[version]) > 500
-    assert {line: fault for line in FROZEN[version] if (fault := fault_of(line))} == {}
+def test_every_offered_name_works_with_its_arguments() -> None:
+    assert len(FROZEN) > 500
+    assert {line: fault for line in FROZEN if (fault := fault_of(line))} == {}
 
 
 @pytest.mark.long
 @pytest.mark.extended
 def test_every_offered_name_is_a_plain_import() -> None:
-    owners = {parse_line(line)[0] for lines in FROZEN.values() for line in lines}
+    owners = {parse_line(line)[0] for line in FROZEN}
     pairs = (owner.split(":") for owner in sorted(owners) if ":" in owner)
     program = [f"from {at} import {name}" if name else f"import {at}" for at, name in pairs]
     command = [sys.executable, "-P", "-c", "\n".join(program)]
@@ -90,18 +84,6 @@ def test_a_lost_name_is_noticed(line: str, fault: str) -> None:
     assert fault_of(line) == fault
 
 
-def test_a_keyword_that_was_passed_on_to_the_blocking_client_is_promised(monkeypatch) -> None:
-    line = "python meshd.client:AsyncMesh.send(node, body, **options)"
-    assert fault_of(line) is None
-
-    def send(self, node, body, port="inbox"):
-        """Lacks `lifetime_s` and the other keywords of `Mesh.send`."""
-
-    send.__module__ = Mesh.__module__
-    monkeypatch.setattr(AsyncMesh, "send", send)
-    assert fault_of(line) == "takes (node, body, port=)"
-
-
 @pytest.mark.parametrize(
     ("earlier", "today", "is_accepted"),
     [
@@ -122,17 +104,7 @@ def test_arguments_may_only_grow(earlier: str, today: str, is_accepted: bool) ->
     assert accepts(today, earlier) == is_accepted
 
 
-def test_a_job_is_specified_with_the_names_of_0_1_0() -> None:
-    placement = Placement(("gpu",), region=Region(51.5, -0.1, 2_300.0))
-    stages = (Stage("second", "command"),)
-    spec = JobSpec("job", "command", (ShardSpec(stage=1),), stages=stages, placement=placement)
-    decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(spec), type=JobSpec)
-    assert decoded == spec
-    assert isinstance(decoded.work(decoded.shards[0]), Stage)
-
-
 def test_what_released_experiments_read_inside_a_world_is_still_there() -> None:
-    released_names.install()
     world = World(seed=1, start=1_000 * SECOND)
     world.add("a")
     world.start("a")

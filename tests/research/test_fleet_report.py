@@ -100,7 +100,7 @@ def test_a_mistake_in_the_assumptions_is_refused(text: str, message: str):
         ((), "name a constellation"),
         (("iridium", "--only", "heat,powre"), "no question is called 'powre'"),
         (("iridium", "--only", ","), "--only names no question"),
-        (("iridium", "--only", "heat", "--place", "London"), "apply only to the night sky"),
+        (("iridium", "--only", "heat", "--from", "London"), "apply only to the night sky"),
         (("hypatia:kuiper",), "hypatia:kuiper_630"),
         (("iridium", "--date", "1066-10-14"), "--date: sky.date must be a date"),
         (("iridium", "--assumptions", "missing.toml"), "missing.toml"),
@@ -229,7 +229,7 @@ def test_a_battery_that_cannot_supply_the_bus_is_named(kwh: int, is_short: bool)
 @pytest.mark.extended
 def test_the_page_is_self_contained_and_shows_names_as_text(meshsim: Callable[..., Any]):
     place = "<i>$home$=30,31"
-    report = meshsim("fleet", "suncatcher", "--only", ",".join(MODELS), "--place", place)
+    report = meshsim("fleet", "suncatcher", "--only", ",".join(MODELS), "--from", place)
     folder = Path(report["folder"])
     page = (folder / "report.html").read_text(encoding="utf-8")
     assert "<i>" not in page and "&lt;i&gt;$home$" in page and "<script" not in page

@@ -49,7 +49,9 @@ def painted(figure: PaperFigure) -> Any:
 def test_a_sweep_is_frames_and_figures(meshsim: Callable[..., Any]) -> None:
     Path("two.toml").write_text(SCENARIO)
     lights = "cables[0].light=5ms,9ms"
-    meshsim("sweep", "two.toml", "--seeds", "1,2", "--set", lights, "--jobs", "1", "--out", "s")
+    meshsim(
+        "sweep", "two.toml", "--seeds", "1,2", "--set", lights, "--processes", "1", "--out", "s"
+    )
     sweep = results.load("s")
     assert sweep.runs.seed.tolist() == [1, 2, 1, 2] and sweep.runs.met.all()
     assert (set(sweep.packets.source), set(sweep.packets.destination)) == ({"NA"}, {"-b"})

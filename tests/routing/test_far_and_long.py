@@ -35,7 +35,7 @@ START = "2025-09-23T07:00:00Z"
 def test_a_week_of_passes_over_an_own_antenna_is_skyfields(tmp_path: Path) -> None:
     (tmp_path / "one.tle").write_text("".join(LINES[:3]))
     sky = "--catalog", str(tmp_path / "one.tle"), "--link", "age_margin=false"
-    run = meshd("links", "-72.01,2.53,1270", *sky, "--from", START, "--for", "7d", "--json")
+    run = meshd("links", "-72.01,2.53,1270", *sky, "--at", START, "--for", "7d", "--json")
     ours = [
         parse_time(row[edge]) / SECOND for row in run.json["links"] for edge in ("begin", "finish")
     ]

@@ -210,7 +210,9 @@ def test_no_harm_is_done_after_liveness_begins():
 @pytest.mark.long
 @pytest.mark.extended
 def test_a_seed_alone_says_what_it_drew():
-    result = CliRunner().invoke(app, ["swarm", "--seeds", "1", "--from", "2", "--jobs", "1"])
+    result = CliRunner().invoke(
+        app, ["swarm", "--seeds", "1", "--first-seed", "2", "--processes", "1"]
+    )
     assert result.exit_code == 0, result.output
     assert 'name = "swarm-2"' in result.output
     assert "every invariant held" in result.output

@@ -390,7 +390,7 @@ def test_a_simulated_shard_may_run_for_hours():
     """Guard against a wall-time limit of ten estimates, which exceeded what a job may ask for."""
     action = Submit(source="a", sink="a", shards=1, estimate_s=14_400.0, deadline_s=20_000.0)
     spec = modelled_job(action, NodeId("a"), [cid_of(b"input")], cid_of(b"model"))
-    assert job_specs.decode(msgspec.msgpack.encode(spec)).limits.wall_s == 86_400
+    assert job_specs.decode(msgspec.msgpack.encode(spec)).limits.wall_s == 144_000
 
 
 @pytest.mark.long

@@ -429,7 +429,7 @@ def test_exit_codes_tell_unmet_unusable_and_interrupted(
 
 @pytest.mark.long
 def test_list_metrics_and_version():
-    assert "quickstart" in cli.invoke(app, ["list"]).stdout
+    assert "quickstart" in cli.invoke(app, ["ls"]).stdout
     assert "packets_delivered" in cli.invoke(app, ["metrics"]).stdout
     assert cli.invoke(app, ["--version"]).stdout.startswith("meshsim ")
 

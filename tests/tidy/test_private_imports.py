@@ -73,7 +73,7 @@ def test_a_library_whose_private_names_we_import_has_an_upper_bound() -> None:
         ("from anyio._core._eventloop import threadlocals", {"anyio"}),
         ("def late():\n    from trio import _threads as threads", {"trio"}),
         ("from trio import __version__, lowlevel as _lowlevel", set()),
-        ("from meshd.base.old_names import _table", set()),
+        ("from meshd.base.names import _table", set()),
     ],
 )
 def test_private_imports_are_recognised(source: str, libraries: set[str]) -> None:

@@ -1,8 +1,7 @@
 """The revocations of certificates, which form a grow-only set.
 
 Each certificate has a statement of its own, so no later statement can undo its revocation. Releases
-up to 0.6.0 know only the operator's revocation list. It is still published for them, and its
-entries join the same set.
+up to 0.10.0 also publish one list for each operator, whose entries join the same set.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from collections.abc import Collection, Iterable
 from itertools import chain, repeat
 from typing import NamedTuple
 
-from protocols.bounds import NANOSECONDS_MAX, REVOKED_MAX
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.certificate import ANY_HOLDER, CertificateRevocation, Revocations, holder_of
 from protocols.record import Statement
 from protocols.types import NodeId
@@ -76,26 +75,3 @@ def certificate_statements(
     unnamed = sorted(each.serial for each in known.entries if each.holder == ANY_HOLDER)
     bodies = [*own, *(CertificateRevocation(None, serial) for serial in unnamed)]
     return [Statement(operator, 1, 0, NANOSECONDS_MAX, body) for body in dict.fromkeys(bodies)]
-
-
-def merged_list(
-    own: Iterable[CertificateRevocation],
-    known: KnownRevocations,
-    expired: Iterable[CertificateRevocation] = (),
-) -> Revocations:
-    """Return the list for earlier releases, with the first `REVOKED_MAX` distinct entries.
-
-    Args:
-        own: The operator's revocations, which come first.
-        known: The revocations that the mesh has, of which the operator's folder may lack some.
-        expired: The operator's revocations of expired certificates, which come last.
-    """
-
-    def widest(entry: RevokedSerial) -> RevokedSerial:
-        unnamed = RevokedSerial(entry.serial)
-        return unnamed if unnamed in known.entries else entry
-
-    first = [widest(entry) for body in own for entry in entries_of(body)]
-    last = [widest(entry) for body in expired for entry in entries_of(body)]
-    others = sorted(set(map(widest, known.entries)).difference(last))
-    return list_of(list(dict.fromkeys([*first, *others, *last]))[:REVOKED_MAX])

@@ -162,7 +162,7 @@ def grant(
         message = f"{user!r} is not the id of a user, which has 16 hexadecimal digits"
         raise InputError("usage", f"{message}; meshd operator show lists them")
     _check_enforceable(bounds, frozenset(operations))
-    builder = biscuits.BiscuitBuilder(*_checks(bounds, frozenset(operations)))
+    builder = biscuits.BiscuitBuilder(*_checks(bounds))
     facts = [*(("right", each) for each in operations), ("label", label), ("user", user)]
     for predicate, value in facts:
         if value:
@@ -182,7 +182,7 @@ def attenuate(token: str, operator: NodeId, bounds: CapabilityBounds) -> str:
         known = biscuits.Biscuit.from_base64(token, _public(operator))
         rights = frozenset(_facts(known.block_source(0), "right"))
         _check_enforceable(bounds, rights)
-        return _encoded(known.append(biscuits.BlockBuilder(*_checks(bounds, rights))))
+        return _encoded(known.append(biscuits.BlockBuilder(*_checks(bounds))))
     except _FAULTS as error:
         raise InputError("bad-capability", f"this is not a valid capability: {error}") from None
 
@@ -371,14 +371,13 @@ def _public(operator: NodeId) -> Any:
     return biscuits.PublicKey.from_bytes(public_key_of(operator), biscuits.Algorithm.Ed25519)
 
 
-def _checks(bounds: CapabilityBounds, rights: frozenset[str]) -> tuple[str, dict[str, Any]]:
+def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:
     """Translate restrictions into Datalog checks and their parameters.
 
     A check fails if the daemon does not supply its facts, so a release that predates it refuses the
     token.
     """
-    # The control API of release 0.5.0 counts no slots, so it must refuse such a token altogether.
-    code = "check if starts_work($any);" if bounds.limits_work and "manage" in rights else ""
+    code = ""
     parameters = dict[str, Any]()
     if bounds.until is not None:
         code += "check if time($t), $t < {until};"

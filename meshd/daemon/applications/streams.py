@@ -20,7 +20,6 @@ from meshd.network.forwarding.batching import SMALL_BYTES
 from meshd.network.forwarding.lanes import Lane
 from meshd.network.streams.admission import Admission, may_reopen
 from meshd.network.streams.connection import Connection
-from protocols import abilities
 from protocols.bounds import DEAD_LINKS_MAX, TEXT_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import MeshError, ProtocolError
@@ -331,7 +330,7 @@ class MeshStreams:
     def check_node(self, node: NodeId) -> None:
         """Raise `MeshError` "node-too-old" if a node is known not to support streams."""
         directory = self._context.node.cluster.directory
-        if not directory.supports(node, abilities.BYTE_STREAMS):
+        if not directory.takes_streams(node):
             message = f"{directory.name_of(node)} runs a release without streams; upgrade it"
             raise MeshError("node-too-old", message)
 

@@ -15,7 +15,6 @@ from meshd.host.jobfiles import validate
 from meshd.node.requests import job_admission
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec
-from protocols.reservations import as_declared
 from protocols.types import Cid
 
 
@@ -27,7 +26,7 @@ def parse_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
         NotFound: If the job names an unknown node.
     """
     try:
-        spec = as_declared(msgspec.convert(_resolve_nodes(raw, context), JobSpec))
+        spec = msgspec.convert(_resolve_nodes(raw, context), JobSpec)
     except msgspec.ValidationError as error:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
     if faults := validate.spec_faults(spec):

@@ -75,6 +75,6 @@ def _loss(context: DaemonContext, row: JobRow, run: CachedRun) -> str:
     if directory.knows(run.node) and not may_recall(node.scheduler.ownership, row, run.node):
         return f"its output is on {name}, whose operator the job does not allow"
     if not can_recall(directory, node.scheduler.gaps, run.node, row.deadline, context.clock.now()):
-        return f"its output is on {name}, which is out of reach or runs an earlier release"
+        return f"its output is on {name}, which is out of reach or too old"
     sizes = map(context.blobs.size, (run.output, *(run.out_files or ())))
     return "its output is no longer stored" if run.node == context.me and None in sizes else ""

@@ -35,7 +35,6 @@ from meshd.daemon.sandbox import sandbox_status
 from meshd.daemon.saved_files import SavedFile
 from meshd.daemon.security import trust_status
 from meshd.daemon.sky_health import nodes_behind
-from meshd.daemon.sky_rules import describe_rules
 from meshd.host.adapters.libp2p.links import LinkInfo
 from meshd.host.backup.home_files import RESTORED
 from meshd.network.forwarding.neighbours import Neighbour
@@ -240,7 +239,7 @@ class NodesApi:
             return None
         source = self._context.plan_source
         return PlanSummary(
-            rules=describe_rules(source, self._context.clock.now()) if source else "",
+            rules=f"rules {source.policy.rules}" if source else "",
             sky=plan.sky_digest,
             policy=plan.policy_code,
             start=format_time(plan.start),

@@ -19,16 +19,15 @@ from meshd.core.trust.revoked_certificates import (
     NOTHING_KNOWN,
     KnownRevocations,
     certificate_statements,
-    merged_list,
 )
 from meshd.core.trust.revoked_tokens import revocation_statement
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.host.adapters.identity import Identity, load, load_or_create
-from protocols.bounds import NANOSECONDS_MAX, REVOKED_MAX
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.certificate import ELEMENTS, Certificate, CertificateRevocation, SignedCertificate
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.record import Body, Record, Statement, sign
-from protocols.types import HOUR, Duration, Instant, NodeId
+from protocols.types import Duration, Instant, NodeId
 
 KEY = "operator.key"
 """The name of the file in the operator's folder that holds the private key."""
@@ -39,14 +38,8 @@ CARD = "operator.toml"
 BOOK = "certificates.json"
 """The name of the file that records every certificate that the operator has issued."""
 
-REVOCATIONS_TTL_NS = 3_650 * 24 * HOUR
-"""Time to live of a revocation list: ten years, longer than any certificate should be valid."""
-
-SERIALS = range(1, (1 << 40) - (1 << 20))
-"""The serial numbers of new certificates.
-
-The wire format ends at 2^40. Release 0.6.0 counts on from a folder's highest, so it is left room.
-"""
+SERIALS = range(1, 1 << 40)
+"""The serial numbers of new certificates, which are all that the wire format has."""
 
 
 class CertificateTerms(NamedTuple):
@@ -102,10 +95,6 @@ class SignedRevocations(NamedTuple):
     """The certificates that the operator has just named."""
     statements: tuple[Record, ...]
     """One record for each revoked certificate."""
-    listed: Record
-    """The revocation list, for releases up to 0.6.0."""
-    unlisted: frozenset[int]
-    """The revoked serial numbers that do not fit into the list, and are not known to be expired."""
 
 
 class CertificateAuthority:
@@ -245,46 +234,30 @@ class CertificateAuthority:
     def revoke(
         self,
         which: str,
-        now: Instant,
         known: KnownRevocations = NOTHING_KNOWN,
         shown: Iterable[CertificateRevocation] = (),
     ) -> SignedRevocations:
         """Revoke one certificate, or all certificates of a node, including their renewals.
 
-        Expired certificates stay in the list while there is room, the latest first. A copy of this
-        folder may have renewed one, and a version of the sky outlives its certificate.
-
         Args:
             which: A serial number or a node id.
-            now: The issue time of the new revocation list.
-            known: The mesh's revocations. The new list includes them, and has a higher number.
+            known: The mesh's revocations, of which some may have no statement of their own yet.
             shown: The certificates in use in the mesh, which a copy of the folder may have signed.
 
         Raises:
             NotFound: "unknown-certificate" if no certificate matches.
-            InputError: "ambiguous-node" if several nodes have the serial number, or
-                "revocations-full" if more than `REVOKED_MAX` revoked certificates are unexpired.
+            InputError: "ambiguous-node" if several nodes have the serial number.
         """
         matching = self._matching(which, shown)
         certificates = tuple(
             msgspec.structs.replace(each, revoked=each.revoked or each.revocation in matching)
             for each in self.book.certificates
         )
-        revoked = [each for each in certificates if each.revoked]
-        revoked.sort(key=lambda each: each.not_after, reverse=True)
-        valid = [each.revocation for each in revoked if now < each.not_after]
-        expired = [each.revocation for each in revoked if now >= each.not_after]
-        if len(valid) > REVOKED_MAX:
-            message = f"{len(valid)} certificates are revoked; the limit is {REVOKED_MAX}"
-            raise InputError("revocations-full", message)
-        self.book = msgspec.structs.replace(self.book, certificates=certificates)
-        body = merged_list([*valid, *matching], known, expired)
-        (listed,) = self.sign_statements((body,), now, REVOCATIONS_TTL_NS, known.sequence)
-        statements = certificate_statements(self.id, [*matching, *valid, *expired], known)
+        self._keep(msgspec.structs.replace(self.book, certificates=certificates))
+        revoked = [each.revocation for each in certificates if each.revoked]
+        statements = certificate_statements(self.id, [*matching, *revoked], known)
         records = tuple(sign(each, self._identity.sign) for each in statements)
-        serials = {each.serial for each in known.entries} | {each.serial for each in matching}
-        unlisted = serials.difference(body.serials, (each.serial for each in expired))
-        return SignedRevocations(matching, records, listed, frozenset(unlisted))
+        return SignedRevocations(matching, records)
 
     def _matching(
         self, which: str, shown: Iterable[CertificateRevocation]

@@ -244,9 +244,9 @@ def _work(
     work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
 ) -> dict[str, Any]:
     limits = msgspec.to_builtins(work.limits)
-    if work.limits.cores == 1:  # Without the key, the job also runs on nodes of release 0.4.0.
+    if work.limits.cores == 1:  # A repeated id must give the job that is stored.
         del limits["cores"]
-    if work.limits.memory_mb == PYTHON_MEMORY_MB:  # Without the key, it counts as a default.
+    if work.limits.memory_mb == PYTHON_MEMORY_MB:  # Release 0.10.0 would take it for a default.
         limits["reserved_mb"] = work.limits.reservation_mb
     if (
         model is not None

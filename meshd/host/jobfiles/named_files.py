@@ -142,7 +142,7 @@ def is_unicode(text: str) -> bool:
 
 
 def needs_archive(folder: Path, entries: Collection[Entry]) -> bool:
-    """Return whether files must travel as an archive, which nodes before release 0.3.0 refuse.
+    """Return whether files must travel as an archive.
 
     A plain list of files cannot carry an empty folder, nor the executable bit of a file that does
     not look like a program.

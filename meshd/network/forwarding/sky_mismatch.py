@@ -44,8 +44,6 @@ class SkyMismatches:
         self._passes = passes
         self.plan_ids = router.plan_ids
         """The constellation digest and policy string of this node's plan, as sent in its hello."""
-        self.ids_by_rules: tuple[tuple[str, str], ...] = ()
-        """The plan ids under each known set of rules. A peer may present any of them."""
         self._views: dict[LinkId, _PeerView] = {}
         self._reported_at: dict[tuple[str, str], Instant] = {}
 
@@ -56,14 +54,12 @@ class SkyMismatches:
         return self.plan_ids != before
 
     def _differs(self, theirs: Hello) -> bool:
-        is_known = (theirs.sky, theirs.policy) in (self.plan_ids, *self.ids_by_rules)
+        is_known = (theirs.sky, theirs.policy) == self.plan_ids
         return "" not in (theirs.sky, self.plan_ids[0]) and not is_known
 
     def answer(self, ours: Hello, theirs: Hello, now: Instant) -> Hello:
         """Return this node's hello as the answer to that of a peer."""
         ours = replace(ours, answers=theirs.sent_at)
-        if (theirs.sky, theirs.policy) in self.ids_by_rules:
-            return replace(ours, sky=theirs.sky, policy=theirs.policy)
         if ours.standing or not self._differs(theirs):
             return ours
         return replace(ours, pass_left_ns=self._passes.expected_until(theirs.node, now) - now)

@@ -58,7 +58,6 @@ from protocols import LinkMessage
 from protocols.bounds import HOPS_EVERYWHERE
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 from protocols.errors import ProtocolError
-from protocols.features import CARRY
 from protocols.gossip import Ask, Digest, Have, Held, Listing, Records
 from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
@@ -66,7 +65,6 @@ from protocols.record import (
     KINDS,
     Beacon,
     Body,
-    Bookings,
     CarriedStatement,
     LinkState,
     Orbit,
@@ -76,7 +74,6 @@ from protocols.record import (
     Signer,
     Statement,
     SuspicionReport,
-    UnknownBody,
     Verifier,
     kind_of,
     read_head,
@@ -114,18 +111,6 @@ _OWN_KINDS = sorted(kind for body, kind in KINDS.items() if body is not SkyManif
 
 _LATE_OWN = (SkyHoldings, HealthReport)
 """The kinds of its own statements that a node pushes on a new link only to a known neighbour."""
-
-_NEED_PRESENCE = (
-    UnknownBody,
-    OutageSchedule,
-    Bookings,
-    PassReport,
-    SkyManifest,
-    TokenRevocation,
-    CertificateRevocation,
-    *_LATE_OWN,
-)
-"""The kinds of statement that wait until the presence of a neighbour has arrived."""
 
 _EMPTY_REPORTS = (LinkState((), ()), PassReport(()), SuspicionReport(()))
 """The reports that hold for a node that has just started, although it does not publish them."""
@@ -704,11 +689,10 @@ class Gossip:
                 peer.queue(entry.tag, now, give=give, wait_ns=wait_ns)
 
     def _may_have(self, node: NodeId, entry: StatementEntry) -> bool:
-        """Return whether it is safe to send a statement to a neighbour.
+        """Return whether a statement should go to a neighbour.
 
-        Some kinds go only to a neighbour whose presence is known, and has the `CARRY` feature. That
-        includes nodes that are too old for work, since they must still receive revocations. A node
-        that is not a transit node keeps the hop-limited statements of others off its planned links.
+        A node that is not a transit node keeps the hop-limited statements of others off its planned
+        links.
         """
         if not self._scope.is_transit and entry.hops != HOPS_EVERYWHERE:
             return entry.statement.author == self._me or not self._peers[node].planned
@@ -716,9 +700,7 @@ class Gossip:
         if isinstance(entry.statement.body, Beacon) and author != self._me:
             is_planned = self._peers[node].planned
             return not is_planned or self._scope.relays_beacon(author, node, author in self._peers)
-        if not isinstance(entry.statement.body, _NEED_PRESENCE):
-            return True
-        return CARRY in self._table.features(node)
+        return True
 
     # --- neighbours -------------------------------------------------------------------------------
 

@@ -16,7 +16,6 @@ from meshd.core.roster import StatementEntry
 from meshd.network.gossip.table import StatementTable
 from protocols import LinkMessage
 from protocols.bounds import DIGEST_ENTRIES_MAX, HOPS_EVERYWHERE, RECORDS_MAX
-from protocols.features import OLDEST_PEER
 from protocols.gossip import Have, Held, Records
 from protocols.record import Record
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId, NodeId
@@ -164,15 +163,10 @@ class GossipPeer:
             yield Have(tuple(held))
 
     def _records(self, table: StatementTable) -> Iterator[LinkMessage]:
-        """Dequeue statements and yield them as one `Records` message.
-
-        A neighbour that is unknown or too old gets one message for each limit.
-        """
+        """Dequeue statements and yield them as one `Records` message."""
         batches = self._dequeue(table)
-        if len(batches) > 1 and OLDEST_PEER in table.features(self.node):
+        if len(batches) > 1:
             limits = bytes(hops for hops, batch in batches.items() for _ in batch)
-            # A neighbour that has just been downgraded reads only the common limit. With the
-            # highest, a statement may travel too far, but it misses no node.
             yield Records(tuple(chain(*batches.values())), max(batches), limits)
         else:
             for hops, batch in batches.items():

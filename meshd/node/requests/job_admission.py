@@ -36,7 +36,6 @@ from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
-    missing_features,
     refuses_our_work,
 )
 from meshd.scheduler.placement.eligibility import offers_kind
@@ -44,12 +43,10 @@ from meshd.scheduler.placement.job_keys import beside_faults, check_keys
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import MALFORMED, InputError, MeshError
 from protocols.features import (
-    HOST_NETWORK,
     accelerators_in,
     best_first,
-    features_of,
-    guardian_features,
-    unsupported,
+    needs_network,
+    shares_network,
 )
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
 from protocols.platforms import image_platforms_in, pythons_in
@@ -260,7 +257,7 @@ def _check_named_nodes(context: RequestContext, spec: JobSpec) -> None:
 
 def _check_network(context: RequestContext, spec: JobSpec, beacons: dict[NodeId, Beacon]) -> None:
     """Raise "no-candidates" if a job asks for the node's network, and no node would give it."""
-    if HOST_NETWORK in features_of(spec):
+    if needs_network(spec):
         named = spec.placement.nodes or beacons
         nodes = [n for n in named if n not in beacons or offers_kind(beacons[n], "command")]
         if nodes and all(network_refusal(context, node, spec) for node in nodes):
@@ -270,8 +267,7 @@ def _check_network(context: RequestContext, spec: JobSpec, beacons: dict[NodeId,
 
 def network_refusal(context: RequestContext, node: NodeId, spec: JobSpec) -> str:
     """Say why a node refuses a job's explicit `--network host`, or return ""."""
-    wanted = features_of(spec) & {HOST_NETWORK}
-    if unsupported(wanted, advertised_by(context.node.cluster, node)):
+    if needs_network(spec) and not shares_network(advertised_by(context.node.cluster, node)):
         return "refuses --network host under --sandbox strict; start it with --sandbox basic"
     return ""
 
@@ -320,7 +316,7 @@ def _allowed_nodes(
     )
     needs_change = not context.node.roll_calls and any(beacons[node].slots for node in closed)
     is_short = len(able_nodes) < copies
-    if len(refused) == len(nodes) or (is_short and (features_of(spec) or needs_change)):
+    if len(refused) == len(nodes) or (is_short and (needs_network(spec) or needs_change)):
         unable = [node for node in nodes if node not in able_nodes]
         if work.image:  # The platform of a node that runs images says most.
             unable.sort(key=lambda n: not image_platforms_in(advertised_by(cluster, n)))
@@ -329,7 +325,7 @@ def _allowed_nodes(
             f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
         )
         more = f", and verify = {spec.verify!r} asks for {copies}" if able_nodes else ""
-        if names := outdated_names(context, spec, (n for n in unable if beacons[n].slots)):
+        if names := outdated_names(context, (n for n in unable if beacons[n].slots)):
             more += f"; upgrade {names}"
         raise MeshError("no-candidates", message + more)
     return able_nodes
@@ -442,32 +438,7 @@ def release_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
     is_sized = any(work.limits.size != (1, 0) for work in spec.works)
     sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if is_sized else []
     sizes += estimate_warnings(spec)
-    return _guardian_warnings(context, spec) + sizes + reuse_warnings(context, spec)
-
-
-def _guardian_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
-    """Return a warning if too few nodes run a release new enough to replicate the job's state.
-
-    A node can be one of a job's guardians only if it understands every key that the job uses.
-    """
-    cluster = context.node.cluster
-    features = guardian_features(spec)
-    if not features:
-        return []
-    able = sum(
-        not missing_features(context.node.cluster, node, features)
-        for node in cluster.directory.members
-    )
-    wanted = min(spec.guardians or 3, len(cluster.directory.members))
-    if able >= wanted:
-        return []
-    keys = ", ".join(repr(name.removeprefix("job.")) for name in sorted(features))
-    known = len(cluster.directory.members)
-    return [
-        f"only {able} of the {known} nodes run a release that supports {keys}: the "
-        f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others "
-        f"({outdated_names(context, spec, cluster.directory.members)})"
-    ]
+    return sizes + reuse_warnings(context, spec)
 
 
 def retirement_warnings(context: RequestContext, risk: str, until: Instant | None) -> list[str]:

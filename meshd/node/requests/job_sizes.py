@@ -18,11 +18,10 @@ from meshd.scheduler.jobs.coordinator.backups import UNSTATED_ESTIMATE_S
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
-    missing_features,
 )
 from meshd.scheduler.placement.eligibility import offers_kind
 from protocols.errors import MeshError
-from protocols.features import NodeMemory, guardian_features, memory_in
+from protocols.features import NodeMemory, memory_in
 from protocols.jobspec import JobSpec, Limits, StageSpec
 from protocols.record import Beacon
 from protocols.types import NodeId
@@ -73,7 +72,7 @@ def check_sizes(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId,
         is_narrow = largest.slots < limits.slots
         key, flag = ("cores", "--slots") if is_narrow else ("memory_mb", "--memory")
         advice = f"lower limits.{key}, or start a node with more {flag}"
-        if names := outdated_names(context, spec, (n for n in beacons if beacons[n].slots)):
+        if names := outdated_names(context, (n for n in beacons if beacons[n].slots)):
             advice += f", or upgrade {names}"
         raise MeshError("no-candidates", f"{message}; {advice}")
 
@@ -101,7 +100,7 @@ def size_warnings(
             places.append(f"alone on a smaller node ({size})")
         if unknown := [node.name for node in unsure if not node.memory.size_mb]:
             names = some_names(sorted(unknown), _NAMES_LISTED)
-            places.append(f"without a reservation on {names}, whose memory is not known here")
+            places.append(f"on {names}, whose memory is not known here")
         warnings.append(
             f"{subject} declares {limits.reservation_mb:,} MB, which too few nodes are known to "
             f"have: it runs {' or '.join(places)}, and may run out of memory"
@@ -128,16 +127,9 @@ def estimate_warnings(spec: JobSpec) -> list[str]:
     return warnings
 
 
-def outdated_names(context: RequestContext, spec: JobSpec, nodes: Iterable[NodeId]) -> str:
-    """Return some names of those of `nodes` whose release is known to be too old for a job."""
-    directory = context.node.cluster.directory
-    features = guardian_features(spec)
-    outdated = (
-        node
-        for node in nodes
-        if node in directory.members
-        and (directory.is_too_old(node) or missing_features(context.node.cluster, node, features))
-    )
+def outdated_names(context: RequestContext, nodes: Iterable[NodeId]) -> str:
+    """Return some names of those of `nodes` whose release is known to be too old for work."""
+    outdated = filter(context.node.cluster.directory.is_too_old, nodes)
     return some_names(sorted(map(context.names.name_of, outdated)), _NAMES_LISTED)
 
 

@@ -34,7 +34,7 @@ from meshd.node.requests.services import unknown_service
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.services.replies import describe_end
-from meshd.scheduler.services.server import check_program_size, with_limitation
+from meshd.scheduler.services.server import check_program_size
 from meshd.scheduler.services.service import Service
 from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX
 from protocols.errors import InputError, MeshError
@@ -200,10 +200,8 @@ def _logs(
     search = exchange.search
     if not exchange.status.home:
         yield from search.round(exchange.timeout, awaits_all=True)
-    source, status = search.found()[0]
-    if source and status.leader and source not in search.extended:
-        raise exchange.outdated(source, "keep a log")
-    nodes = [node for node in search.reporters(status) if node in search.extended]
+    _, status = search.found()[0]
+    nodes = list(search.reporters(status))
     replies = yield from exchange.gather(ServiceCall(0, "logs", status.group), nodes)
     if not replies:
         raise _no_quorum(search)
@@ -219,14 +217,12 @@ def _log_losses(
 ) -> list[str]:
     """Return the reasons why the logs in some replies may not cover all turns of a service."""
     losses = sorted(reply.log_loss for reply in replies.values() if reply.log_loss)
-    asked = (*search.extended.intersection(search.reporters(status)), *search.silent())
+    asked = (*search.reporters(status), *search.silent())
     if silent := search.names_of(node for node in asked if node not in replies):
         losses.append(f"no answer from {silent}")
     uncounted = status.turn - sum(reply.logged_turns or 0 for reply in replies.values())
     if losses or uncounted <= 0:
         return losses
-    if old := search.names_of(node for node in replies if replies[node].logged_turns is None):
-        return [f"the earlier release at {old} does not report whether a restart has cut its log"]
     return [f"the log of an earlier leader, with {uncounted:,} of {status.turn:,} turns, is gone"]
 
 
@@ -336,7 +332,7 @@ def _report(
 ) -> ServiceReported:
     """Return the result that a reply stands for, or raise its error or that for a missing one."""
     search = exchange.search
-    source, status = search.found()[0]
+    _, status = search.found()[0]
     if status.code == "revoked" and (reply is None or reply.code == "not-running"):
         raise MeshError("not-running", describe_end(status.name, status.code))
     if reply is None:
@@ -344,12 +340,16 @@ def _report(
     if reply.code:
         raise MeshError(reply.code, reply.message)
     status = reply.services[0] if reply.services else status
-    if source and source not in search.extended and status.role != "observer":
-        status = with_limitation(status, [search.names_of([source])])
-    is_cut = reply.is_cut if reply.is_extended else len(reply.head or b"") == HEAD_BYTES_MAX
     address = address_of(context, status)
     return ServiceReported(
-        status, address, reply.turn, reply.state, reply.head, is_cut, reply.answer, spec=reply.spec
+        status,
+        address,
+        reply.turn,
+        reply.state,
+        reply.head,
+        reply.is_cut,
+        reply.answer,
+        spec=reply.spec,
     )
 
 

@@ -24,7 +24,6 @@ from meshd.node.requests.service_search import (
 )
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.services.guarded.outcomes import REQUEST_IDS_MAX
-from protocols.errors import MeshError
 from protocols.forward import site_address
 from protocols.service import (
     ServiceCall,
@@ -69,8 +68,6 @@ class ServiceExchange:
         """Return the reply of the best informed guardian, or None if there is none."""
         if (best := self.search.best_guardian()) is None:
             return None
-        if not self._can_read(best[0], call):
-            raise self.outdated(best[0], "be updated")
         reply = (yield from self.gather(call, [best[0]])).get(best[0])
         return reply if reply and reply.code != "no-quorum" else None
 
@@ -87,7 +84,7 @@ class ServiceExchange:
         pause = Countdown(self._context, min(ROUND_S, timeout.left_s))
         while timeout.left_s and not self._final_reply():
             node, status = self.search.found()[0]
-            if node and status.is_current and self._can_read(node, call):
+            if node and status.is_current:
                 if not is_in_doubt:
                     yield BEFORE_CHANGE
                 yield from self._send((node,), min(ROUND_S, timeout.left_s))
@@ -111,7 +108,7 @@ class ServiceExchange:
         blobs = context.node.blobs
         source = next(node for node, reply in self._replies().items() if reply.state == state)
         guardians = tuple(each.node for each in self.status.guardians if each.node != context.me)
-        holders = tuple(dict.fromkeys((context.me, *self.search.extended & {source})))
+        holders = tuple(dict.fromkeys((context.me, source)))
         number = self._calls.next_number(context.clock.now())
         keep = ServiceCalled(holders, ServiceCall(number, "keep", self.search.service, state=state))
         yield keep
@@ -131,15 +128,6 @@ class ServiceExchange:
                 return False
             yield keep
         return True
-
-    def _can_read(self, node: NodeId, call: ServiceCall) -> bool:
-        return call.verb not in ("program", "update") or node in self.search.extended
-
-    def outdated(self, node: NodeId, action: str) -> MeshError:
-        """Return the error for an action that a guardian of an earlier release prevents."""
-        name = self.search.names_of([node])
-        message = f"{self.status.name} cannot {action} while {name} runs an earlier release"
-        return MeshError("old-guardian", f"{message}; upgrade its guardians")
 
     def _send(self, nodes: tuple[NodeId, ...], wait_s: float) -> Procedure[None]:
         """Send one copy of the call to each node, and wait for their replies."""

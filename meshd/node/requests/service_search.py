@@ -61,8 +61,6 @@ class ServiceSearch:
         """The name that is sought, or an identity."""
         self.seeks_homes = False
         """Whether the services that other nodes run without guardians are sought too."""
-        self.extended: set[NodeId] = set()
-        """The nodes that have replied that they understand every verb."""
         self._sites = tuple(sites)
         self._call: ServiceCall | None = None
         self._asked: list[NodeId] = []
@@ -203,8 +201,6 @@ class ServiceSearch:
 
     def _record(self, node: NodeId, reply: ServiceReply) -> None:
         self.codes[node] = reply.code
-        if reply.is_extended:
-            self.extended.add(node)
         for status in reply.services:
             if not status.home or self.seeks_homes or node == self._context.me:
                 self._reports[node, status.group] = status

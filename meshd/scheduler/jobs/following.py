@@ -108,9 +108,8 @@ def expand(row: JobRow, outputs: Sequence[FollowedOutput]) -> JobStart | None:
     files = [""] * len(shards)
     if source.gathers:
         return JobStart(tuple(shards), tuple(names), tuple(files))
-    work = row.spec.works[source.stage]
     weights = size_weights([each.file.size for each in outputs])
-    weights = bounded_weights(weights, work.estimate_s, work.limits.wall_s)
+    weights = bounded_weights(weights)
     readers = [index for index, shard in enumerate(shards) if shard.stage == source.stage]
     for index, output, weight in zip(readers, outputs, weights, strict=True):
         file = output.file

@@ -585,8 +585,7 @@ class Scheduler:
             return self.coordinator.cancel(job, now, by)
         self.replicator.idle.rouse(job, now)
         request = CancelRequest(job, replica.raft.hard_state.ends_at, user)
-        nodes = (node for node in replica.raft.others if self._cluster.directory.knows(node))
-        return [self._messenger.send(node, request, now) for node in nodes]
+        return [self._messenger.send(node, request, now) for node in replica.raft.others]
 
     def _on_cancel_request(
         self, source: NodeId, request: CancelRequest, now: Instant

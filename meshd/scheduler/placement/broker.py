@@ -54,7 +54,6 @@ from meshd.scheduler.placement.rule_view import RuleRefusal
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
 from meshd.scheduler.placement.widening import CANDIDATES_PER_SHARD, free_slots, is_worth_widening
 from protocols.bounds import PUSHED_BYTES_MAX
-from protocols.features import V4_WORK_S_MAX
 from protocols.job import Bid, Probe
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
 from protocols.packet_labels import PacketLabel
@@ -202,14 +201,12 @@ class ResourceBroker:
                     self._loads.on_wide_probe(node, probe.ask)
                 haul_bytes = 0 if has_inputs else None
                 effects.append(
-                    self._messenger.send(
-                        node, self._probe_for(node, probe, request), now, haul_bytes
-                    )
+                    self._messenger.send(node, self._sized_probe(probe, request), now, haul_bytes)
                 )
         return effects
 
-    def _probe_for(self, node: NodeId, probe: Probe, request: PlacementRequest) -> Probe:
-        """Return a probe with the size of the requested shards, as a node's release can read it."""
+    def _sized_probe(self, probe: Probe, request: PlacementRequest) -> Probe:
+        """Return a probe with the size of the requested shards."""
         limits = request.work.limits
         if _is_wide(limits) or request.user:
             probe = msgspec.structs.replace(
@@ -218,13 +215,7 @@ class ResourceBroker:
                 memory_mb=limits.reservation_mb or None,
                 user=request.user,
             )
-        day_ns = V4_WORK_S_MAX * SECOND
-        is_short = max(probe.work_ns, probe.hold_ns) <= day_ns
-        if is_short or self.transfer_costs.cluster.directory.knows(node):
-            return probe
-        return msgspec.structs.replace(
-            probe, work_ns=min(probe.work_ns, day_ns), hold_ns=min(probe.hold_ns, day_ns)
-        )
+        return probe
 
     def _sized(self, table: CandidateTable, request: PlacementRequest) -> CandidateTable:
         """Return the table with as many places on each node as its slots and memory allow."""

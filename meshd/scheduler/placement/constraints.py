@@ -26,12 +26,11 @@ from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import (
     ACCELERATOR,
-    HOST_NETWORK,
     OWN_WORK,
     PYTHON,
-    features_of,
     memory_in,
-    unsupported,
+    needs_network,
+    shares_network,
 )
 from protocols.jobspec import (
     ANY_ACCELERATOR,
@@ -186,8 +185,8 @@ class PlacementConstraints:
     def _suitability_checks(self, job: JobSpec, work: JobSpec | StageSpec) -> Iterator[Check]:
         """Yield a stage's checks on features, hardware, node id, labels and operator."""
         spec = job.placement
-        if features := features_of(job):
-            yield self._features(features)
+        if needs_network(job):
+            yield self._network
         if job.accelerator and job.accelerator not in (CPU, ANY_ACCELERATOR):
             yield self._accelerator(job.accelerator)
         if job.python:
@@ -269,20 +268,17 @@ class PlacementConstraints:
         period = f"from {format_time(outage.begin)} until {format_time(outage.finish)}"
         return f"it has a planned outage {period}"
 
-    def _features(self, wanted: frozenset[str]) -> Check:
-        def check(node: NodeId, start: Instant, end: Instant) -> str:
-            missing = ", ".join(sorted(missing_features(self._cluster, node, wanted)))
-            if missing == HOST_NETWORK:
-                return "it has --sandbox strict, so it gives no program its network"
-            return f"its release of meshd lacks {missing}" if missing else ""
-
-        return check
+    def _network(self, node: NodeId, start: Instant, end: Instant) -> str:
+        if node not in self._cluster.directory.members:
+            return "its sandbox is not known here, and may give no program its network"
+        if shares_network(advertised_by(self._cluster, node)):
+            return ""
+        return "it has --sandbox strict, so it gives no program its network"
 
     def _accelerator(self, name: str) -> Check:
-        wanted = frozenset([ACCELERATOR + name])
         reason = f"it has no accelerator {name!r}"
         return lambda node, start, end: (
-            reason if missing_features(self._cluster, node, wanted) else ""
+            "" if ACCELERATOR + name in advertised_by(self._cluster, node) else reason
         )
 
     def _python(self, version: str) -> Check:
@@ -352,7 +348,7 @@ class PlacementConstraints:
 def is_unconstrained(spec: JobSpec) -> bool:
     """Return whether a job may run on any node, so that only the nearest need to be considered."""
     is_small = all(work.limits.size == (1, 0) for work in spec.works)
-    return is_small and spec.placement == PlacementSpec() and not features_of(spec)
+    return is_small and spec.placement == PlacementSpec() and not needs_network(spec)
 
 
 def regions_of(placement: PlacementSpec) -> list[RegionSpec]:
@@ -385,12 +381,6 @@ def image_refusal(image: Image, features: Sequence[str]) -> str:
     if own := image_platforms_in(features):
         return f"it runs images for {', '.join(own)}, and this one is for {', '.join(image)}"
     return "it runs no container images; `meshd doctor` on that node says why"
-
-
-def missing_features(cluster: Cluster, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
-    """Return the features in `wanted` that the node does not advertise (all, if it is unknown)."""
-    member = cluster.directory.members.get(node) if wanted else None
-    return unsupported(wanted, member.presence.features) if member else wanted
 
 
 def operator_of(cluster: Cluster, node: NodeId) -> NodeId | None:

@@ -457,10 +457,9 @@ class LoadTable:
         own = self._bookings.get(node.node, {})
         priorities = [booking.priority for booking in own.values()]
         beacon = None if node.is_away else self._reports.current(node.node, now)[0]
-        displaces = self._cluster.directory.knows(node.node)
         is_owed = counts_fair_share and (request.is_owed or len(own) < OWED_ROOM)
         priority = request.spec.priority
-        return ranked(node, beacon, priorities, priority, displaces=displaces, is_owed=is_owed)
+        return ranked(node, beacon, priorities, priority, is_owed=is_owed)
 
     def has_room(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node has room for enough shards to be worth a round of offers."""

@@ -25,7 +25,6 @@ def ranked(
     booked: Sequence[int],
     priority: int,
     *,
-    displaces: bool,
     is_owed: bool,
 ) -> Candidate:
     """Return a candidate with the room and the wait that a shard of `priority` has there.
@@ -33,20 +32,19 @@ def ranked(
     Args:
         beacon: The node's load, or None if the node is out of contact.
         booked: The priority of each shard that this coordinator has on the node.
-        displaces: Whether the node is known to hand back queued shards to make room.
         is_owed: Whether the shard's user has had much less of the node than others.
     """
     lower = max(0, sum(each < priority for each in booked) - node.slots)
     equal = booked.count(priority)
     preempts = False
-    if beacon is not None and displaces:
+    if beacon is not None:
         counts = beacon.priorities or (0,) * DEFAULT_PRIORITY + (beacon.queued,)
         lower = max(lower, sum(counts[:priority]))
         equal = max(equal, sum(counts[priority : priority + 1]))
         is_first = not any(counts[priority:]) and all(each < priority for each in booked)
         preempts = is_first and beacon.preemptible is not None and beacon.preemptible < priority
-    room = node.room + lower if displaces else node.room
-    if displaces and is_owed and room <= 0 and not node.is_away:
+    room = node.room + lower
+    if is_owed and room <= 0 and not node.is_away:
         room = min(OWED_ROOM, equal)
     wait_ns = node.wait_ns
     if lower and not node.is_away and node.power is None:

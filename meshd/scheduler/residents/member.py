@@ -51,7 +51,7 @@ from meshd.scheduler.residents.supervisor import Supervisor
 from meshd.scheduler.residents.takeovers import Namesakes
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
-from protocols.features import HOST_NETWORK, features_of, unsupported
+from protocols.features import needs_network, shares_network
 from protocols.jobspec import NO_OPTIONS, JobSpec
 from protocols.platforms import image_for
 from protocols.resident import (
@@ -180,7 +180,7 @@ class ResidentMember:
         if not self._policy.remote and origin != self._context.me:
             return "remote-not-allowed"
         features = advertised_by(self._context.cluster, self._context.me)
-        if unsupported(features_of(spec) & {HOST_NETWORK}, features):
+        if needs_network(spec) and not shares_network(features):
             return "kind-not-allowed"
         lacks_platform = spec.image and not image_for(spec.image, features)
         return "kind-not-allowed" if lacks_platform or "command" not in self._policy.kinds else ""

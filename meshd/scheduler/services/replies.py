@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from meshd.cluster.cluster import Cluster
 from meshd.scheduler.services.guarded.group import ServiceGroup
@@ -15,7 +14,6 @@ from meshd.scheduler.services.status import describe_failure, named
 from protocols.bounds import CHUNK_BYTES_MAX, STDERR_CHARACTERS_MAX, TEXT_MAX
 from protocols.jobspec import JobSpec
 from protocols.service import (
-    HEAD_BYTES_MAX,
     REPORTED_TURNS_MAX,
     ReportedTurn,
     ServiceCall,
@@ -46,9 +44,9 @@ def outcome_reply(
     """Return the reply to an "ask" or an "update" that has been decided."""
     code = outcome.code
     if not code:
-        turn = outcome.turn
-        reply = ServiceReply(call.number, turn=turn, state=outcome.state, answer=outcome.answer)
-        return reply if call.is_extended else _without_extensions(name, reply)
+        return ServiceReply(
+            call.number, turn=outcome.turn, state=outcome.state, answer=outcome.answer
+        )
     advice = ""
     if call.verb == "update":
         message = f"{name} keeps its program, because the update failed ({code})"
@@ -59,15 +57,6 @@ def outcome_reply(
         message = describe_failure(name, spec, code, outcome.message)
         advice = "" if call.is_anonymous else "; another try needs a new id"
     return ServiceReply(call.number, code, abridged(message + advice))
-
-
-def _without_extensions(name: str, reply: ServiceReply) -> ServiceReply:
-    """Adapt a success for a caller that takes `head` as the answer, and reads no later field."""
-    if reply.state and len(reply.answer or b"") <= HEAD_BYTES_MAX:
-        return replace(reply, head=reply.answer, answer=None)
-    why = "is too long for this daemon; upgrade it" if reply.answer else "is no longer kept"
-    message = f"the request was applied in turn {reply.turn} of {name}, but its answer {why}"
-    return ServiceReply(reply.number, "request-exists", message)
 
 
 def abridged(message: str) -> str:

@@ -8,7 +8,7 @@ handlers by verb.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from msgspec import msgpack
@@ -35,7 +35,7 @@ from meshd.scheduler.services.caller import CALLS_MAX, POLL_NUMBER, SendMessage,
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import TRIAL_WAIT_NS, GuardedServices
 from meshd.scheduler.services.guarded.logs import LeaderLog
-from meshd.scheduler.services.guarded.outcomes import REQUEST_IDS_MAX, SEALED_IDS_MIN
+from meshd.scheduler.services.guarded.outcomes import SEALED_IDS_MIN
 from meshd.scheduler.services.guarded.record import update_text
 from meshd.scheduler.services.guarded.removals import ServiceRemovals
 from meshd.scheduler.services.replies import (
@@ -181,7 +181,7 @@ class CallServer:
 
     def _find(self, call: ServiceCall, now: Instant) -> tuple[ServiceStatus, ...]:
         found = [self.status(each, now) for each in self._sought(call)]
-        if call.is_extended and (service := self.unguarded(call.service)):
+        if service := self.unguarded(call.service):
             found.insert(0, self._unguarded_status(service, now))
         return tuple(replace(each, tenures=()) for each in found[:NAMESAKES_MAX])
 
@@ -239,11 +239,9 @@ class CallServer:
         )
 
     def _with_ids(self, status: ServiceStatus, group: ServiceGroup) -> ServiceStatus:
-        """Add what a guardian knows of the remembered ids, and of guardians that limit them."""
+        """Add what a guardian knows of the remembered ids."""
         count, oldest_at = group.ids
-        status = replace(status, ids=count, ids_max=SEALED_IDS_MIN, oldest_id_at=oldest_at or 0)
-        names = [*map(self._cluster.directory.name_of, self._guarded.unknown_guardians(group))]
-        return with_limitation(status, names) if names else status
+        return replace(status, ids=count, ids_max=SEALED_IDS_MIN, oldest_id_at=oldest_at or 0)
 
     def _guarded_group(self, call: ServiceCall) -> ServiceGroup:
         """Return the group of a call's service, or raise "no-quorum" if this is no guardian."""
@@ -509,15 +507,6 @@ _HOME_HANDLERS = {
     "discard": CallServer._discard_at_home,
 }
 """The handler of each other verb for a service without guardians."""
-
-
-def with_limitation(status: ServiceStatus, unknown_guardians: Iterable[str]) -> ServiceStatus:
-    """Add to a status what the guardians with these names prevent while they are unknown."""
-    limitation = (
-        f"it remembers only {REQUEST_IDS_MAX} ids, and refuses updates and answers, while the "
-        f"release of {', '.join(sorted(unknown_guardians))} is unknown or too old"
-    )
-    return replace(status, ids_max=REQUEST_IDS_MAX, limitation=abridged(limitation))
 
 
 def check_program_size(spec: bytes) -> None:

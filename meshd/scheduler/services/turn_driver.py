@@ -143,10 +143,6 @@ class TurnDriver(ABC, Generic[Driven]):
     ) -> list[Effect]:
         """Store and hold the new program, which is in the row by now, or report its refusal."""
 
-    def _answers_fault(self, service: Driven) -> str:
-        """Return why a service cannot store the answers of its program, or "" if it can."""
-        return ""
-
     def _queue(self, service: Driven, request: str, text: str, now: Instant) -> list[Effect]:
         """Queue a request, and start the next turn early unless the last turn failed."""
         service.requests.append((request, text))
@@ -227,8 +223,7 @@ class TurnDriver(ABC, Generic[Driven]):
                 "the program must write one line for each request to $MESHD_ANSWERS, but it wrote "
                 f"{len(answers)} for {count}",
             )
-        fault = self._answers_fault(service) if answers else ""
-        return TurnFailure("answers-unsupported", fault) if fault else None
+        return None
 
     def _check_state(self, service: Driven, job: JobId) -> TurnFailure | None:
         """Return the failure of an update whose program would erase the state, or None.

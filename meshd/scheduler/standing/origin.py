@@ -60,7 +60,6 @@ from protocols.errors import ProtocolError
 from protocols.job import URGENT_PRIORITY
 from protocols.packet_labels import PacketLabel
 from protocols.record import Presence
-from protocols.reservations import without_reservations
 from protocols.standing import (
     ORDER_PORT,
     OUTCOMES_MAX,
@@ -283,10 +282,7 @@ class StandingOrigin:
             return StandingStop(order.job)
         if self._cluster.obstacle(node, Role.STANDING_MEMBER):
             return None
-        order = replace(order, collected_through=job.members[node].row.collected_through)
-        if self._cluster.directory.knows(node):
-            return order
-        return replace(order, spec=without_reservations(order.spec))
+        return replace(order, collected_through=job.members[node].row.collected_through)
 
     def _send_orders(self, now: Instant) -> list[Effect]:
         """Send the orders and stops that are due. Each waits in custody for its contact.

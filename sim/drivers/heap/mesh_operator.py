@@ -9,11 +9,14 @@ from meshd.core import BootstrapAddressChanged, RecordsLoaded
 from meshd.core.trust.revoked_certificates import (
     NOTHING_KNOWN,
     KnownRevocations,
+    RevokedSerial,
     certificate_statements,
-    merged_list,
+    entries_of,
+    list_of,
 )
 from meshd.orbits.sky import parse_duration
-from protocols.certificate import CertificateRevocation, decode_certificate
+from protocols.bounds import REVOKED_MAX
+from protocols.certificate import CertificateRevocation, Revocations, decode_certificate
 from protocols.record import Record, Statement, sign
 from protocols.types import HOUR, NodeId
 from sim.drivers.operator_requests import post_requests
@@ -126,3 +129,15 @@ class MeshOperator:
         key = signer_of(world.options.signatures, world.seed, name, authority)
         statements = [*certificate_statements(authority, own, known), listed]
         return tuple(sign(each, key) for each in statements)
+
+
+def merged_list(own: list[CertificateRevocation], known: KnownRevocations) -> Revocations:
+    """Return the list that the command of release 0.10.0 publishes beside its statements."""
+
+    def widest(entry: RevokedSerial) -> RevokedSerial:
+        unnamed = RevokedSerial(entry.serial)
+        return unnamed if unnamed in known.entries else entry
+
+    first = [widest(entry) for body in own for entry in entries_of(body)]
+    others = sorted(set(map(widest, known.entries)))
+    return list_of(list(dict.fromkeys([*first, *others]))[:REVOKED_MAX])

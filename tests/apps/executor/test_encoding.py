@@ -32,7 +32,6 @@ from meshd.client.executor_options import worker_job
 from meshd.client.function_job import values_in
 from protocols.cid import cid_of
 from protocols.errors import InputError, ProtocolError
-from protocols.features import JOBS_3, NODE_FEATURES, features_of, unsupported
 from protocols.jobspec import JobSpec
 
 FACTOR = 2
@@ -313,7 +312,7 @@ def test_exception_that_cannot_be_pickled_keeps_its_text() -> None:
     assert isinstance(copy, RemoteError) and "ValueError: ('held'" in str(copy)
 
 
-def test_options_become_the_keys_of_a_job_that_older_releases_are_spared() -> None:
+def test_options_become_the_keys_of_a_job() -> None:
     options: Any = {
         "labels": "gpu",
         "region": {"latitude_deg": 51.5, "longitude_deg": 0},
@@ -327,11 +326,7 @@ def test_options_become_the_keys_of_a_job_that_older_releases_are_spared() -> No
     assert spec.placement.region is not None and spec.placement.region.latitude_deg == 51.5
     assert (spec.limits.wall_s, spec.limits.memory_mb) == (90, 300)
     assert spec.env and spec.env["OMP_NUM_THREADS"] == "4"
-    assert {"job.python", "job.piped"} <= features_of(spec)
-    assert not unsupported(features_of(spec), NODE_FEATURES)
-    assert {"job.python", "job.piped"} <= unsupported(
-        features_of(spec), {*NODE_FEATURES} - {JOBS_3}
-    )
+    assert spec.python and spec.piped
 
 
 @pytest.mark.parametrize(

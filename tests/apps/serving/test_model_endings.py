@@ -113,7 +113,7 @@ async def test_the_model_of_a_revoked_node_is_cancelled_everywhere(tmp_path: Pat
             await until(lambda: bool(host.api.models.serving.controllers.groups.by_model))
             assert await answering_node(user) == "host"
 
-            (record,) = acme.revoke(origin.context.me, group.shared.clock.now()).statements
+            (record,) = acme.revoke(origin.context.me).statements
             request = RecordsRequest([msgspec.msgpack.encode(record)])
             await user.api.records.load(request)
             await until(lambda: host.api.events.counts["model-cancelled"] and not replicas(host))

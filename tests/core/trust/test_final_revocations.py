@@ -6,11 +6,11 @@ import pytest
 
 from meshd.core import RecordsLoaded
 from meshd.core.trust import trust
-from meshd.core.trust.revoked_certificates import NOTHING_KNOWN, merged_list
+from meshd.core.trust.revoked_certificates import NOTHING_KNOWN
 from protocols.certificate import CertificateRevocation, Revocations
 from protocols.record import Body
 from protocols.types import SECOND
-from sim.drivers.heap.mesh_operator import MeshOperator
+from sim.drivers.heap.mesh_operator import MeshOperator, merged_list
 from sim.scenario.actions import Backup, RestoreBackup, Revoke
 from sim.world import World
 from tests.sim.operator_statements import ONE, operator_says, serial_of

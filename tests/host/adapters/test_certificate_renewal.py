@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from meshd.core.trust import revoked_certificates
 from meshd.host.adapters import certificate_authority
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.host.adapters.trust_files import (
@@ -42,22 +41,9 @@ def test_a_renewal_keeps_the_serial_and_ends_with_its_revocation(
     acme.renew({1: HOUR}, HOUR)
     again = CertificateAuthority.open(acme.folder)
     assert [issued.not_after for issued in again.book.certificates] == [10 * HOUR]
-    assert read(again.revoke("1", 5 * HOUR).listed).body.serials == (1,)
+    assert [read(each).body.serial for each in again.revoke("1").statements] == [1]
     with pytest.raises(MeshError, match="is revoked"):
         again.renew({1: 20 * HOUR}, HOUR)
-
-
-def test_expired_serials_stay_revoked_until_their_room_is_needed(
-    acme: CertificateAuthority, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(certificate_authority, "REVOKED_MAX", 2)
-    monkeypatch.setattr(revoked_certificates, "REVOKED_MAX", 2)
-    assert read(acme.revoke("1", 2 * HOUR).listed).body.serials == (1,)
-    for _ in range(2):
-        acme.certify(NODE, "", (), 0, 9 * HOUR)
-    assert read(acme.revoke(NODE, 2 * HOUR).listed).body.serials == (2, 3)
-    with pytest.raises(MeshError, match="3 certificates are revoked"):
-        acme.revoke(NODE, 0)
 
 
 def test_only_the_file_of_the_renewed_certificate_is_replaced(

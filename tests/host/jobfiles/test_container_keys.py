@@ -16,13 +16,7 @@ from meshd.host.jobfiles.validate import spec_faults
 from meshd.scheduler.jobs.coordinator.offers import options_of
 from protocols.errors import InputError
 from protocols.features import (
-    HOST_NETWORK,
-    NODE_FEATURES,
-    V5,
-    V5_FEATURES,
-    features_of,
-    guardian_features,
-    unsupported,
+    needs_network,
 )
 from protocols.jobspec import JobSpec, ShardSpec
 from tests.host.images.image_builder import Image, file, layer, write_archive
@@ -34,7 +28,7 @@ def spec_of(folder: Path, **keys: Any) -> JobSpec:
     return msgspec.convert(job.spec, JobSpec)
 
 
-def test_each_stage_s_keys_reach_its_shards_and_need_a_new_node(tmp_path: Path) -> None:
+def test_each_stage_s_keys_reach_its_shards(tmp_path: Path) -> None:
     first = {"image": "app.tar", "user": 0, "entrypoint": "", "command": ["id"]}
     second = {"image": "app.tar", "entrypoint": "id", "shm_mb": 256, "network": "none"}
     spec = spec_of(tmp_path, stages={"a": first, "b": second})
@@ -43,21 +37,15 @@ def test_each_stage_s_keys_reach_its_shards_and_need_a_new_node(tmp_path: Path) 
         ("0", (), None, "host"),
         (None, ("id",), 256, "none"),
     ]
-    assert not unsupported(features_of(spec), NODE_FEATURES) and not V5_FEATURES & {*NODE_FEATURES}
-    added = {"job.user", "job.entrypoint", "job.shm_mb", "job.network"}
-    assert unsupported(features_of(spec), {*NODE_FEATURES} - {V5}) == added
 
 
-def test_a_job_without_the_options_needs_no_feature(tmp_path: Path) -> None:
+def test_a_job_without_the_options_needs_no_network(tmp_path: Path) -> None:
     keys = ContainerOptions().to_keys()
-    assert not features_of(spec_of(tmp_path, command=["true"], **keys))
+    assert not needs_network(spec_of(tmp_path, command=["true"], **keys))
 
 
-def test_only_the_shards_of_a_job_on_the_host_network_avoid_strict_nodes(tmp_path: Path) -> None:
-    spec = spec_of(tmp_path, command=["true"], network="host")
-    assert unsupported(features_of(spec), {*NODE_FEATURES, "sandbox.strict"}) == {HOST_NETWORK}
-    assert not unsupported(features_of(spec), {*NODE_FEATURES, "sandbox.basic"})
-    assert not unsupported(guardian_features(spec), {*NODE_FEATURES, "sandbox.strict"})
+def test_a_job_on_the_host_network_says_so(tmp_path: Path) -> None:
+    assert needs_network(spec_of(tmp_path, command=["true"], network="host"))
 
 
 @pytest.mark.parametrize(

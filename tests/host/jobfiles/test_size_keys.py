@@ -17,12 +17,10 @@ from meshd.host.jobfiles import build as building
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults
 from meshd.scheduler.jobs.states import JobRow, decode_job_row, encode_job_row
-from protocols import features
 from protocols.appended import shortened
 from protocols.bounds import INPUTS_MAX
 from protocols.cid import cid_of
 from protocols.errors import InputError
-from protocols.features import LONG_RUNS, OLDEST_PEER, features_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.reservations import offered_limits
 
@@ -37,27 +35,17 @@ def spec_of(keys: dict[str, Any], folder: Path = Path()) -> JobSpec:
 
 
 @pytest.mark.parametrize(
-    ("keys", "size", "needed"),
+    ("keys", "size"),
     [
-        ({}, (1, 0), set()),
-        ({"limits": {"memory_mb": 512}}, (1, 512), set()),
-        ({"limits": {"memory_mb": 64, "cores": 1}}, (1, 64), set()),
-        ({"limits": {"memory_mb": 900, "reserved_mb": 100}}, (1, 100), set()),
-        ({"limits": {"cores": 3}}, (3, 0), {"job.cores"}),
-        ({"publish": "tiles/", "publish_copies": 2}, (1, 0), {"job.publish", "job.publish_copies"}),
-        ({"speculate": True}, (1, 0), {"job.speculate"}),
-        ({"limits": {"wall_s": DAY_S}, "deadline_s": 7 * DAY_S}, (1, 0), set()),
-        ({"limits": {"wall_s": DAY_S + 1}}, (1, 0), {LONG_RUNS}),
-        ({"estimate_s": 30 * DAY_S}, (1, 0), {LONG_RUNS}),
-        ({"deadline_s": 90 * DAY_S}, (1, 0), {LONG_RUNS}),
-        ({"shards": 3, "estimate_s": [1, 1, DAY_S]}, (1, 0), set()),
+        ({}, (1, 0)),
+        ({"limits": {"memory_mb": 512}}, (1, 512)),
+        ({"limits": {"memory_mb": 64, "cores": 1}}, (1, 64)),
+        ({"limits": {"memory_mb": 900, "reserved_mb": 100}}, (1, 100)),
+        ({"limits": {"cores": 3}}, (3, 0)),
     ],
 )
-def test_keys_give_a_size_and_need_a_new_node_only_if_they_are_new(
-    keys: dict[str, Any], size: tuple[int, int], needed: set[str]
-) -> None:
-    spec = spec_of(TRUE | keys)
-    assert (spec.limits.size, features_of(spec)) == (size, needed)
+def test_keys_give_a_size(keys: dict[str, Any], size: tuple[int, int]) -> None:
+    assert spec_of(TRUE | keys).limits.size == size
 
 
 @pytest.mark.parametrize(
@@ -96,20 +84,6 @@ def test_a_daemon_refuses_what_no_job_file_can_say() -> None:
     ):
         (fault,) = spec_faults(replace(spec, **changes))
         assert message in fault
-
-
-def test_a_heavy_shard_makes_a_job_long() -> None:
-    spec = JobSpec("job", "command", (ShardSpec(), ShardSpec(weight=24)), estimate_s=3_600)
-    assert not features_of(spec)
-    assert features_of(replace(spec, estimate_s=3_601)) == {LONG_RUNS}
-
-
-def test_the_shards_of_a_job_are_scanned_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    spec = spec_of(TRUE | {"limits": {"cores": 2}})
-    assert features_of(spec) == {"job.cores"}
-    monkeypatch.delattr(features, "_added_keys")
-    monkeypatch.delattr(features, "_is_long")
-    assert features_of(spec) == {"job.cores"}
 
 
 def test_default_limits_of_a_job_in_python_are_not_declared() -> None:
@@ -179,11 +153,11 @@ def test_a_row_of_0_4_0_reserves_nothing() -> None:
     assert (limits.memory_mb, limits.reservation_mb) == (2_048, 0)
 
 
-def test_an_offer_names_its_reservation_only_to_a_node_that_reserves() -> None:
+def test_an_offer_names_its_reservation() -> None:
     declared = Limits(memory_mb=64)
-    assert offered_limits(declared, (OLDEST_PEER,)).reserved_mb == 64
-    assert offered_limits(replace(declared, reserved_mb=32), ()) == declared
-    assert offered_limits(replace(declared, reserved_mb=0), (OLDEST_PEER,)) == declared
+    assert offered_limits(declared).reserved_mb == 64
+    assert offered_limits(replace(declared, reserved_mb=32)).reserved_mb == 32
+    assert offered_limits(replace(declared, reserved_mb=0)) == declared
 
 
 def test_a_function_cannot_publish_its_results(tmp_path: Path) -> None:

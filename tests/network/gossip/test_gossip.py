@@ -30,7 +30,7 @@ from meshd.network.gossip.digest_schedule import ANTI_ENTROPY_NS
 from meshd.network.gossip.peer import ADDED_NS, CLOSED_NS, RELAY_NS
 from protocols.bounds import RECORD_BYTES_MAX
 from protocols.errors import ProtocolError
-from protocols.features import OLDEST_PEER, V8
+from protocols.features import OLDEST_PEER
 from protocols.gossip import Ask, Digest, Have, Held, Records, Span
 from protocols.outage import OutageSchedule, PlannedOutage
 from protocols.record import (
@@ -178,8 +178,7 @@ def test_beacons_go_a_few_hops_and_are_in_no_digest() -> None:
         assert greeting[-1] == (LINK, Digest((Span(0, 0, 0, 0),)))
 
 
-@pytest.mark.parametrize("feature", [V8, OLDEST_PEER])
-def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: str) -> None:
+def test_hop_limits_share_a_frame() -> None:
     beacon = Beacon(1, 1, 0, SECOND, 1.0, ("onnx",))
     far, spent, near = (
         sign(Statement(author, 1, T0, HOUR, beacon), modelled_signer(author))
@@ -187,15 +186,12 @@ def test_hop_limits_share_a_frame_only_for_a_neighbour_that_reads_them(feature: 
     )
     machine = gossip(A)
     machine.handle(LinkReady(LinkId(2), C, True, 0), T0)
-    neighbour = Statement(C, 1, T0, HOUR, Presence("c", "", (), features=(feature,)))
+    neighbour = Statement(C, 1, T0, HOUR, Presence("c", "", (), features=(OLDEST_PEER,)))
     give(machine, sign(neighbour, modelled_signer(C)), sender=C)
     batch = Records((far, spent, near), 7, bytes([3, 0]))  # The last record has the common limit.
     machine.handle(MessageReceived(LINK, B, batch), T0)
     relayed = [message for _, message in sent(machine.handle(TimerFired(), T0 + BEACON_TICK_NS))]
-    if feature == OLDEST_PEER:
-        assert relayed == [Records((far, near), 6, bytes([2, 6]))]
-    else:
-        assert relayed == [Records((far,), 2), Records((near,), 6)]
+    assert relayed == [Records((far, near), 6, bytes([2, 6]))]
 
 
 def test_a_slow_node_relays_beacons_later_and_other_statements_at_once() -> None:

@@ -11,7 +11,7 @@ from meshd.core.roster import Member
 from meshd.network.letters.mailbox import EPOCHS_MAX, EPOCHS_ROW
 from meshd.network.letters.restored import after_restore
 from protocols.errors import MeshError
-from protocols.features import OLDEST_PEER, V8
+from protocols.features import OLDEST_PEER
 from protocols.letter import STREAM_PASSED, Receipt
 from protocols.record import Presence
 from protocols.types import HOUR, SECOND, Instant, PacketId
@@ -120,7 +120,7 @@ def test_a_client_is_told_that_a_stream_is_past_its_letter() -> None:
     assert raised.value.code == STREAM_PASSED
 
 
-@pytest.mark.parametrize(("feature", "code"), [(V8, "stream-unsafe"), (OLDEST_PEER, "ok")])
+@pytest.mark.parametrize(("feature", "code"), [("v8", "stream-unsafe"), (OLDEST_PEER, "ok")])
 def test_numbers_that_may_have_been_used_go_to_no_earlier_release(feature: str, code: str) -> None:
     a = LetterNode(A)
     b = LetterNode(B)

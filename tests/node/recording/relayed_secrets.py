@@ -49,9 +49,9 @@ def _use_tunnel(here: Path, there: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(HUNG_S)
         port = server.getsockname()[1]
-        assert meshd("expose", str(port), home=there).code == 0
+        assert meshd("tunnel", "expose", str(port), home=there).code == 0
         wanted = f"0:{there.name}:{port}"
-        (forward,) = meshd("forward", "--detach", wanted, "--json", home=here).json
+        (forward,) = meshd("tunnel", "forward", "--detach", wanted, "--json", home=here).json
         entry = "127.0.0.1", forward["address"].split(":")[1]
         with socket.create_connection(entry, HUNG_S) as client:
             client.sendall(secret("request"))

@@ -212,18 +212,6 @@ async def update_at_a_full_disk(mesh):
     return await call(mesh, "update")
 
 
-@row("old-guardian", "cannot be updated while a runs an earlier release", "abc")
-async def update_for_a_leader_of_an_earlier_release(mesh):
-    done(await start(mesh))
-    record = ServiceSearch._record
-
-    def as_old(search, node, reply):
-        record(search, node, replace(reply, is_extended=False))
-
-    mesh.patch(ServiceSearch, "_record", as_old)
-    return await call(mesh, "update", "b")
-
-
 @row("not-running", "to resume it", "abc")
 async def request_to_the_service_of_a_revoked_node(mesh):
     done(await start(mesh))

@@ -34,7 +34,6 @@ from meshd.orbits.sky.sky import sky_from_preset
 from meshd.orbits.sky.stations import ecef_km, to_inertial
 from meshd.orbits.sky.timescale import parse_time
 from protocols.errors import InputError, NotFound
-from protocols.features import features_of
 from protocols.jobspec import OUTLINE_CHARS_MAX, AreaSpec, JobSpec, RegionSpec
 from protocols.types import HOUR, SECOND
 
@@ -261,12 +260,12 @@ def spec_with(folder: Path, region: str) -> JobSpec:
     return msgspec.convert(build(read_job(folder / "job.toml")).spec, JobSpec)
 
 
-def test_only_a_job_with_an_outline_needs_a_new_release(tmp_path: Path) -> None:
+def test_only_a_region_with_an_outline_has_an_area(tmp_path: Path) -> None:
     (tmp_path / "sea.geojson").write_text(json.dumps(polygon(box(170, -10, -170, 10))))
     for region in ('"europe"', '{ place = "sea.geojson", radius_km = 0 }'):
-        assert features_of(spec_with(tmp_path, region)) == {"job.area"}
+        assert spec_with(tmp_path, region).placement.region.area
     assert spec_with(tmp_path, '"London"') == spec_with(tmp_path, '{ place = "London" }')
-    assert not features_of(spec_with(tmp_path, '"London"'))
+    assert not spec_with(tmp_path, '"London"').placement.region.area
     sunlit = spec_with(tmp_path, '"sunlit"')
     assert sunlit.placement.sunlit and sunlit.placement.region is None
 

@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 import protocols
-from meshd.cluster.directory import Directory
 from meshd.core import BlobWanted, PayloadArrived, StopShard
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.holder.shard_reports import ACCEPT_DELAY_NS
@@ -47,10 +46,10 @@ def tiny(shard: int, *, blobs: bool = False) -> Offer:
     return replace(offer(shard, blobs=blobs), expected_ns=MILLISECOND, sink=LEADER)
 
 
-def busy_runner(*, takes_run_reports: bool = True, blobs: bool = False) -> ShardRunner:
+def busy_runner(*, blobs: bool = False) -> ShardRunner:
     """Return a runner that stores the model, and holds the shards 0 and 1 for its one slot."""
     policy = WorkPolicy(1, ("onnx", "command"))
-    context = lone_context(ME, [LEADER] if takes_run_reports else [])
+    context = lone_context(ME, [LEADER])
     context.pins.put(MODEL, T0)
     runner = new_runner(context, policy)
     assert messages(runner.on_offer(LEADER, tiny(0, blobs=blobs), T0)) == [
@@ -85,10 +84,9 @@ def test_acceptances_precede_reports() -> None:
     assert [type(message) for _, message in sent] == [Renew, Finished]
 
 
-def test_long_shards_and_those_of_unknown_coordinators_are_accepted_singly() -> None:
+def test_long_shards_are_accepted_singly() -> None:
     accept = [(LEADER, Accept(J, 2, 1))]
     assert messages(busy_runner().on_offer(LEADER, replace(offer(2), sink=LEADER), T0)) == accept
-    assert messages(busy_runner(takes_run_reports=False).on_offer(LEADER, tiny(2), T0)) == accept
 
 
 def test_a_batch_asks_again_only_for_blobs_that_are_not_stored() -> None:
@@ -164,13 +162,6 @@ def test_a_batch_has_few_messages_and_the_offers_that_single_shards_get(monkeypa
     asked: list[object] = []
     monkeypatch.setattr(offers, "has_same_terms", lambda *rows: asked.append(rows))
     assert job_messages() == batched and asked
-
-
-@pytest.mark.long
-def test_an_unknown_node_gets_one_release_for_each_shard(monkeypatch) -> None:
-    monkeypatch.setattr(Directory, "knows", lambda self, node: False)
-    releases = [each for each in job_messages() if isinstance(each, Release)]
-    assert [each.more for each in releases] == [None] * SHARDS
 
 
 @pytest.mark.long

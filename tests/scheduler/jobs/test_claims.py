@@ -96,7 +96,7 @@ def test_a_run_continues_for_the_next_leader(shard_runner: ShardRunner) -> None:
     shard_runner.on_checkpoint(ShardCheckpointed("j/0/1", MODEL), T0 + SECOND)
     shard_runner.on_verdict(LEADER, "gone", T0)
     accepted = shard_runner.on_new_leader(SUCCESSOR, adopt(), T0)
-    reports = [Accept(J, 0, FIRST), CheckpointSaved(J, 0, FIRST, MODEL, SECOND)]
+    reports = [Accept(J, 0, FIRST), CheckpointSaved(J, 0, FIRST, MODEL, SECOND, None, True)]
     assert messages(accepted) == [(SUCCESSOR, message) for message in reports] and not runs(
         accepted
     )

@@ -15,7 +15,6 @@ from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import INPUTS_MAX, PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of
-from protocols.features import NODE_FEATURES
 from protocols.job import (
     DISPLACED,
     PREEMPTED,
@@ -32,7 +31,7 @@ from protocols.job import (
 )
 from protocols.jobspec import StageSpec
 from protocols.receipt import SignedReceipt
-from protocols.types import HOUR, SECOND, NodeId
+from protocols.types import SECOND, NodeId
 from tests.scheduler.jobs.coordinator_harness import (
     OUT,
     T0,
@@ -202,16 +201,8 @@ def test_an_offer_with_the_most_inputs_and_their_files_fits_in_a_packet():
     ((_, offer),) = offers(CoordinatorHarness().submit())
     inputs = (Input(OUT, NodeId("n" * 52)),) * INPUTS_MAX
     passed = tuple(PassedFiles(i, 9_000 + i, FILES) for i in range(INPUTS_MAX))
-    full = offering.fitted(replace(offer, inputs=inputs, passed=passed), NODE_FEATURES)
+    full = offering.fitted(replace(offer, inputs=inputs, passed=passed))
     assert len(protocols.JOB.encode(full)) < PAYLOAD_BYTES_MAX - 4_096
-
-
-def test_an_offer_to_an_unknown_node_names_no_time_above_a_day():
-    ((_, offer),) = offers(CoordinatorHarness().submit())
-    names = ("estimate_ns", "lease_ns", "waits_ns", "expected_ns")
-    long = replace(offer, **dict.fromkeys(names, 25 * HOUR))
-    assert {getattr(offering.fitted(long, ()), name) for name in names} == {24 * HOUR}
-    assert offering.fitted(long, NODE_FEATURES).expected_ns == 25 * HOUR
 
 
 @pytest.mark.parametrize("code", [DISPLACED, PREEMPTED])

@@ -184,15 +184,13 @@ def test_preemption_discards_neither_much_work_nor_a_run_that_is_about_to_end(
     assert (StopShard("j/0/1") in effects) == is_preempted
 
 
-@pytest.mark.parametrize(("scheduler", "is_preempted"), [(LEADER, True), (UNKNOWN, False)])
-def test_a_resumed_shard_can_be_preempted_at_once_unless_its_coordinator_is_old(
-    scheduler: NodeId, is_preempted: bool
-) -> None:
+@pytest.mark.parametrize("scheduler", [LEADER, UNKNOWN])
+def test_a_resumed_shard_can_be_preempted_at_once(scheduler: NodeId) -> None:
     runner = runner_with()
     runner.on_offer(scheduler, replace(long_shard(), state=OUT, ran_ns=600 * SECOND), T0)
     runner.on_blob_stored(OUT, T0)
     effects = runner.on_offer(OTHER, shard(9, priority=9), at(1))
-    assert (StopShard("j/0/1") in effects) == is_preempted
+    assert StopShard("j/0/1") in effects
 
 
 def test_a_shard_is_not_preempted_while_its_coordinator_is_behind_a_gap(
@@ -248,8 +246,8 @@ def test_an_overdue_run_is_reported_at_each_doubling() -> None:
     assert overdue_seconds(LEADER, shard(0, seconds=10), 14) == []
 
 
-def test_no_overdue_run_is_reported_to_an_unknown_coordinator_or_for_a_pipe() -> None:
-    assert overdue_seconds(UNKNOWN, shard(0), 70) == []
+def test_an_overdue_run_is_reported_to_an_unknown_coordinator_too_but_not_for_a_pipe() -> None:
+    assert overdue_seconds(UNKNOWN, shard(0), 70) == [4, 8, 16, 32, 64]
     assert overdue_seconds(LEADER, replace(shard(0), options=RunOptions(piped=True)), 70) == []
 
 

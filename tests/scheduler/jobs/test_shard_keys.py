@@ -12,7 +12,6 @@ from meshd.network.blobs.recall import recall_output
 from meshd.scheduler.jobs.shard_keys import ShardKeys
 from meshd.scheduler.jobs.states import JobRow, decode_job_row, encode_job_row
 from protocols.cid import cid_of
-from protocols.features import features_of
 from protocols.jobspec import File, JobSpec, Limits, PlacementSpec, PlatformImage, Recall, ShardSpec
 from sim.engine.blob_store import MemoryBlobStore
 
@@ -75,7 +74,7 @@ def test_a_key_has_the_order_of_taken_outputs_and_the_folders_of_their_files():
 def test_reuse_is_stored_beside_the_job_where_earlier_releases_ignore_it():
     spec = replace(JOB, reuse="old")
     data = encode_job_row(JobRow(spec, 0))
-    assert "reuse" not in msgspec.msgpack.decode(data)[0] and not features_of(spec)
+    assert "reuse" not in msgspec.msgpack.decode(data)[0]
     assert decode_job_row(data).spec.reuse == "old"
 
 

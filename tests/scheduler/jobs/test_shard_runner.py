@@ -26,6 +26,7 @@ from protocols.job import (
     Decline,
     Finished,
     Leased,
+    Overdue,
     Release,
     Renew,
 )
@@ -143,7 +144,10 @@ def test_lease_is_renewed_three_times_over() -> None:
     assert runner.wake(T0 + SECOND) == []
     renewal = [(LEADER, Renew((Leased(J, 0, 1), Leased(J, 1, 1))))]
     assert messages(runner.wake(T0 + 2 * SECOND)) == renewal
-    assert messages(runner.wake(T0 + 4 * SECOND)) == renewal
+    assert messages(runner.wake(T0 + 4 * SECOND)) == [
+        *renewal,
+        (LEADER, Overdue(J, 0, 1, 4 * SECOND)),
+    ]
 
 
 def test_a_short_lease_does_not_spin_and_a_long_lease_does_not_starve_it() -> None:

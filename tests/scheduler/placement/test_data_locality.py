@@ -21,9 +21,9 @@ from meshd.scheduler.placement.request import (
     PlacementRequest,
     shards_at_once,
 )
-from protocols.job import Probe, Source, Traffic
+from protocols.job import Source, Traffic
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
-from protocols.types import HOUR, SECOND, Cid, JobId, NodeId
+from protocols.types import SECOND, Cid, JobId, NodeId
 from sim.engine.modelled_shards import task_command
 from sim.world import World
 from tests.scheduler.jobs.failing_sweeps import ended
@@ -219,14 +219,6 @@ def test_wide_shards_queue_although_their_nodes_have_more_slots() -> None:
     world = mesh(ground=0, a=4, b=2)
     spec = JobSpec("job", "command", (ShardSpec(),) * 6, estimate_s=9, limits=Limits(cores=2))
     assert Counter(placed(world, spec)) == {("a", 9): 2, ("a", 18): 2, ("b", 9): 1, ("b", 18): 1}
-
-
-def test_a_probe_stays_within_a_day_unless_its_node_is_known() -> None:
-    world = mesh(ground=0, a=1, old=1)
-    request = request_of(world, JobSpec("job", "command", (ShardSpec(),)))
-    probe = Probe(1, "command", 5, 48 * HOUR, SECOND)
-    sent = [broker_of(world)._probe_for(world.host(n).id, probe, request) for n in ("a", "old")]
-    assert [each.work_ns for each in sent] == [48 * HOUR, 24 * HOUR]
 
 
 # --- the order of ready shards --------------------------------------------------------------------

@@ -87,7 +87,7 @@ def test_the_benchmark_takes_a_connected_patch_of_a_large_constellation(monkeypa
 def test_judge_ranks_a_sensible_rule_between_the_built_in_one_and_chance(tmp_path):
     (tmp_path / "mine.py").write_text(EARLIEST + "def never(view, shard):\n    print(shard)\n")
     words = "judge --constellation iridium --worlds 80% --policies meshd,random --seeds 1 --json"
-    command = [*words.split(), "--jobs", "1", "--placement"]
+    command = [*words.split(), "--processes", "1", "--placement"]
     rows = json.loads(CliRunner().invoke(app, [*command, f"{tmp_path}/mine.py:place"]).stdout)
     mean_s = {row["policy"].rpartition(":")[2]: row["mean_s"] for row in rows}
     assert mean_s["meshd"] < mean_s["place"] < mean_s["random"]

@@ -1,4 +1,4 @@
-"""The masking of secrets, and the reason for a rollback, on nodes and in reports of 0.9.0."""
+"""The masking of secrets, and the reason for a rollback, on nodes and in reports."""
 
 from __future__ import annotations
 
@@ -11,11 +11,10 @@ from urllib.parse import urlencode
 
 import pytest
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from meshd.core import ResidentLogged
 from meshd.core.residents import RemoveResident, StartResident, StopResident
-from meshd.scheduler.residents import member, secrets, supervisor
+from meshd.scheduler.residents import secrets
 from meshd.scheduler.residents.history import MASKED_ROW
 from meshd.scheduler.residents.secrets import (
     MASKED_VALUES_MAX,
@@ -50,20 +49,6 @@ def write(fleet, text):
     fleet.world.inject(fleet.world.host("b"), ResidentLogged(fleet.run_at("b"), text))
 
 
-@pytest.fixture(params=["0.9.0", "0.10.0"])
-def release(request, monkeypatch):
-    """Let members behave as those of a release. Release 0.9.0 masks nothing and keeps no reason."""
-    if request.param == "0.9.0":
-        describe = member.ResidentMember._describe
-        monkeypatch.setattr(supervisor, "remember", lambda *arguments: ())
-        monkeypatch.setattr(
-            member.ResidentMember,
-            "_describe",
-            lambda *given: replace(describe(*given), rollback=""),
-        )
-    return request.param
-
-
 def test_output_is_masked_alike_however_it_is_split_into_writes() -> None:
     rng = random.Random(1)
     for _ in range(500):
@@ -89,7 +74,7 @@ def test_only_the_latest_values_are_remembered() -> None:
     assert list(remember((), *specs)) == values[1:]
 
 
-def test_no_report_shows_a_secret_across_writes_a_rotation_and_a_restart(release) -> None:
+def test_no_report_shows_a_secret_across_writes_a_rotation_and_a_restart() -> None:
     fleet = Fleet()
     order_secret(fleet, KEY, updates=False)
     fleet.wait(12)
@@ -104,7 +89,7 @@ def test_no_report_shows_a_secret_across_writes_a_rotation_and_a_restart(release
     write(fleet, f"{KEY} second-value third-value\n")
     fleet.wait(30)
     assert fleet.shown()["b"].log == "key ***\n*** *** ***\n"
-    assert (KEY in fleet.row("b").log) == (release == "0.9.0")
+    assert KEY not in fleet.row("b").log
     fleet.ask(StopResident("fire"))
     fleet.ask(RemoveResident("fire"))
     fleet.wait(15)
@@ -121,7 +106,7 @@ def test_a_value_that_becomes_secret_leaves_the_report_of_a_silent_node() -> Non
     assert fleet.shown()["b"].log == "***\n"
 
 
-def test_the_reason_for_a_rollback_lasts_as_long_as_the_rollback(release) -> None:
+def test_the_reason_for_a_rollback_lasts_as_long_as_the_rollback() -> None:
     fleet = running()
     fleet.update("second", "crash", canary="b")
     fleet.wait(30)

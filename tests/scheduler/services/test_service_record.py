@@ -9,7 +9,6 @@ import msgspec
 import pytest
 from msgspec import msgpack
 
-from meshd.cluster.directory import Directory
 from meshd.core import ShardFinished
 from meshd.core.service_calls import ServiceCalled
 from meshd.node.stored_rows import check_rows
@@ -30,7 +29,6 @@ from meshd.scheduler.services.guarded.record import (
     row_key,
 )
 from protocols.bounds import ROW_BYTES_MAX
-from protocols.errors import MeshError
 from protocols.features import OLDEST_PEER
 from protocols.job import TurnOutput
 from protocols.jobspec import ShardSpec
@@ -198,25 +196,6 @@ def test_an_id_that_a_deposed_leader_never_committed_has_no_outcome():
     assert other and (group.outcome("lost"), group.outcome("other")) == (None, other)
 
 
-def hide_presence(monkeypatch, world, name):
-    """Let all nodes act as if they did not know the presence of one."""
-    knows = Directory.knows
-    hidden = world.host(name).id
-    monkeypatch.setattr(Directory, "knows", lambda self, node: node != hidden and knows(self, node))
-
-
-@pytest.mark.long
-def test_ids_stay_inline_beside_an_unknown_guardian_and_move_once_it_is_known(monkeypatch):
-    world = full_mesh()
-    group = groups(serve(world, every_s=600))["a"]
-    hide_presence(monkeypatch, world, "b")
-    first = ask(world, *TOO_MANY_FOR_INLINE, "first")
-    assert first and world.node("a").guarded.unknown_guardians(group) == [world.host("b").id]
-    monkeypatch.undo()
-    assert ask(world, "second") and not group.newest.is_inline
-    assert group.outcome("first") == first and first.state in group.held_blobs
-
-
 @pytest.mark.long
 def test_a_guardian_that_was_rolled_back_is_replaced_but_not_by_an_old_node():
     world = serve(full_mesh("abcd"), every_s=600)
@@ -281,16 +260,3 @@ def test_no_guardian_keeps_the_initial_state_or_the_first_program_for_ever():
     assert all(host.blobs.size(cid) for host in world.hosts.values() for cid in first)
     update(world, "id", program(world, "new"), wait_s=25)
     assert not any(host.blobs.size(cid) for host in world.hosts.values() for cid in first)
-
-
-@pytest.mark.long
-def test_an_unknown_guardian_prevents_answers_and_updates(answering, monkeypatch):
-    world = full_mesh()
-    group = groups(serve(world, every_s=600))["a"]
-    hide_presence(monkeypatch, world, "b")
-    before = group.committed
-    refused = ask(world, "id")
-    assert refused.code == "answers-unsupported" and "check b" in refused.message
-    with pytest.raises(MeshError, match="check b"):
-        world.node("a").guarded.update(group.id, "new", program(world, "new"), 0, world.now)
-    assert group.committed == before and group.newest.is_inline

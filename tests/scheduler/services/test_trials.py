@@ -7,7 +7,6 @@ from signal import SIGABRT, SIGKILL, SIGSEGV, SIGTERM
 import pytest
 
 from meshd.host.workers.child.command import _reason
-from meshd.host.workers.child.main import MESSAGE_CHARS_MAX, _shortened
 from meshd.scheduler.services.trials import Blame, TurnFailure
 from protocols.job import ANSWERS_OVERFLOW, TurnFault
 
@@ -49,12 +48,6 @@ def test_a_timeout_must_repeat_with_the_same_program(blame):
     assert rejects(blame, TIMEOUT)
 
 
-def test_a_long_standard_error_does_not_hide_a_kill(blame):
-    message = _shortened(f"{_reason(-SIGKILL)}: {'x' * MESSAGE_CHARS_MAX} end")
-    assert len(message) == MESSAGE_CHARS_MAX and message.endswith(" end")
-    assert not rejects(blame, TurnFailure("command-failed", message))
-
-
 @pytest.mark.parametrize("message", ["", "it was shot", _reason(-SIGKILL), ANSWERS_OVERFLOW])
 def test_the_wording_of_a_message_changes_no_verdict(blame, message):
     killed = TurnFailure("command-failed", message, TurnFault(SIGKILL))
@@ -78,9 +71,9 @@ def test_only_a_program_that_may_need_a_request_gets_a_second_control(blame):
     assert blame.second_control(first, REFUSAL) is None
 
 
-@pytest.mark.parametrize("status", [-SIGKILL, -SIGTERM, 128 + SIGKILL, 128 + SIGTERM])
-def test_a_kill_must_repeat_even_after_a_refusal_in_the_same_batch(blame, status):
-    killed = TurnFailure("command-failed", f"{_reason(status)}: last words")
+@pytest.mark.parametrize("number", [SIGKILL, SIGTERM])
+def test_a_kill_must_repeat_even_after_a_refusal_in_the_same_batch(blame, number):
+    killed = TurnFailure("command-failed", "last words", fault=TurnFault(signal=number))
     assert not rejects(blame, REFUSAL, ("x", "y"))
     assert not rejects(blame, killed)
     assert rejects(blame, killed)

@@ -20,7 +20,7 @@ from meshd.scheduler.services.service import LOGGED_TURNS_MAX
 from meshd.scheduler.services.status import describe_failure, status_of
 from meshd.scheduler.services.unguarded import OUTCOMES_MAX
 from protocols.bounds import TEXT_MAX
-from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_OVERFLOW, TurnOutput
+from protocols.job import ANSWERS_BYTES_MAX, ANSWERS_OVERFLOW, TurnFault, TurnOutput
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.service import NEVER_S
 from protocols.types import HOUR, MILLISECOND, SECOND
@@ -54,7 +54,12 @@ class Bank:
                 )
             lines = "".join(f"{text}\n" for text in shard.command[1:] if text != "mute")
             if len(lines.encode()) > ANSWERS_BYTES_MAX:
-                return ShardFinished(shard.run, "bad-answers", ANSWERS_OVERFLOW)
+                return ShardFinished(
+                    shard.run,
+                    "bad-answers",
+                    ANSWERS_OVERFLOW,
+                    turn_fault=TurnFault(is_overflow=True),
+                )
             turn = TurnOutput(lines.encode() if shard.command[1:] else None, "ran")
             if shard.command[0] == "blank":
                 return replace(

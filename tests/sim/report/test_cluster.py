@@ -140,7 +140,7 @@ def test_a_worker_that_is_killed_costs_no_other_run() -> None:
         f"if mesh.seed == 2 or (mesh.seed == 1 and not {once}.exists()):\n"
         f"        {once}.touch(), os.kill(os.getpid(), 9)"
     )
-    result = sweep("0..4", "--jobs", "1", code=1)
+    result = sweep("0..4", "--processes", "1", code=1)
     finished = [("1", seed) for seed in "0134"]
     assert runs_in_table("r", "value") == [*finished, ("0", "2")]
     assert (
@@ -156,7 +156,7 @@ def test_sweeps_side_by_side_share_the_work_and_sigterm_loses_none(tmp_path: Pat
     log = str(tmp_path / "ended")
     with_script(f"await mesh.run_until(4); open({log!r}, 'a').write(f'{{mesh.seed}} ')")
     (long := tmp_path / ("t" * 100)).mkdir()
-    words = ["sweep", "pair.toml", "--seeds", "0..59", "--jobs", "1", "--out", "r"]
+    words = ["sweep", "pair.toml", "--seeds", "0..59", "--processes", "1", "--out", "r"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "TMPDIR": str(long)}
     command = [sys.executable, "-m", "sim.cli", *words]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment) as process:

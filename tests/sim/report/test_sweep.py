@@ -74,7 +74,7 @@ def rows(place: Path) -> list[dict[str, str]]:
 @pytest.mark.extended
 def test_a_sweep_tells_every_run_and_metric(line: Path, tmp_path: Path):
     out = tmp_path / "out"
-    sweep(line, *LOSSES, "--jobs", 2, "--out", out)
+    sweep(line, *LOSSES, "--processes", 2, "--out", out)
     table = rows(out)
     assert {(row["link.loss"], row["seed"]) for row in table} == {
         (loss, str(seed)) for loss in ("0", "0.1") for seed in range(4)
@@ -101,7 +101,7 @@ def test_a_sweep_shows_letters_and_what_a_script_measured(line: Path, tmp_path: 
     text = line.read_text().replace("members", 'script = "own.py"\nmembers')
     letters = '[[letters]]\ncount = 2\npairs = [["a", "b"]]\nat = "1s"\n[expect]'
     line.write_text(text.replace("[expect]", letters))
-    options = ("--seeds", "1", "--jobs", "1", "--out", str(tmp_path / "out"))
+    options = ("--seeds", "1", "--processes", "1", "--out", str(tmp_path / "out"))
     result = cli.invoke(app, ["sweep", str(line), *options], env={"COLUMNS": "160"})
     heading, row = result.stdout.splitlines()
     assert "letters" in heading and "depth_km" in heading and "jobs" not in heading
@@ -111,14 +111,14 @@ def test_a_sweep_shows_letters_and_what_a_script_measured(line: Path, tmp_path: 
 @pytest.mark.long
 def test_what_was_run_is_not_run_again_unless_the_scenario_is_another(line: Path, tmp_path: Path):
     out = tmp_path / "out"
-    sweep(line, "--seeds", "0..1", "--jobs", 1, "--out", out)
+    sweep(line, "--seeds", "0..1", "--processes", 1, "--out", out)
     place = out / "as-written" / "seed-0" / "result.json"
     before = place.stat().st_mtime_ns
-    sweep(line, "--seeds", "0..2", "--jobs", 1, "--out", out)
+    sweep(line, "--seeds", "0..2", "--processes", 1, "--out", out)
     assert place.stat().st_mtime_ns == before
     assert len({row["seed"] for row in rows(out)}) == 3
     line.write_text(line.read_text().replace("count = 5", "count = 5\nsize_bytes = 100"))
-    sweep(line, "--seeds", "0..2", "--jobs", 1, "--out", out)
+    sweep(line, "--seeds", "0..2", "--processes", 1, "--out", out)
     assert place.stat().st_mtime_ns != before
 
 
@@ -128,7 +128,7 @@ def test_an_interrupted_sweep_goes_on_to_the_same_table(tmp_path: Path):
     """The sweep has six runs of a few tenths of a second each, and gets Ctrl-C after the second."""
     line = tmp_path / "line.toml"
     line.write_text(LINE.replace("DURATION", "600s"), encoding="utf-8")
-    options = ("--seeds", "0..2", "--set", "link.loss=0,0.1", "--jobs", "1")
+    options = ("--seeds", "0..2", "--set", "link.loss=0,0.1", "--processes", "1")
     command = [sys.executable, "-m", "sim.cli", "sweep", str(line), *options, "--out", "stopped"]
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=environment) as process:
@@ -172,7 +172,7 @@ def test_a_dask_cluster_gives_the_same_table(line: Path, tmp_path: Path, cluster
     script = tmp_path / "extra.py"
     script.write_text("async def experiment(mesh):\n    mesh.measure('seed_s', mesh.seed)\n")
     line.write_text(line.read_text().replace("members", 'script = "extra.py"\nmembers'))
-    sweep(line, *LOSSES, "--jobs", 2, "--out", tmp_path / "here")
+    sweep(line, *LOSSES, "--processes", 2, "--out", tmp_path / "here")
     sweep(line, *LOSSES, "--dask", cluster, "--out", tmp_path / "there")
     here, there = (tmp_path / name / "sweep.csv" for name in ("here", "there"))
     assert here.read_bytes() == there.read_bytes()
@@ -197,7 +197,7 @@ def test_a_run_that_comes_to_nothing_is_told_and_the_others_go_on(line: Path, tm
         "async def experiment(mesh):\n    assert mesh.seed != 1, 'one is odd'\n", encoding="utf-8"
     )
     line.write_text(line.read_text().replace("members", 'script = "odd.py"\nmembers'))
-    result = cli.invoke(app, ["sweep", str(line), "--seeds", "0..2", "--jobs", "1", "--json"])
+    result = cli.invoke(app, ["sweep", str(line), "--seeds", "0..2", "--processes", "1", "--json"])
     assert result.exit_code == 1
     summary = json.loads(result.stdout)
     assert summary["runs"] == 2
@@ -289,7 +289,7 @@ def test_slugs_name_folders_and_tell_settings_apart():
 @pytest.mark.extended
 def test_compare_sets_the_settings_of_a_sweep_side_by_side(line: Path, tmp_path: Path):
     out = tmp_path / "out"
-    sweep(line, *LOSSES, "--jobs", 2, "--out", out)
+    sweep(line, *LOSSES, "--processes", 2, "--out", out)
     summary = json.loads(cli.invoke(app, ["compare", str(out), "--json"]).stdout)
     assert summary["groups"] == ["link.loss=0", "link.loss=0.1"]
     events = next(row for row in summary["rows"] if row["metric"] == "events")

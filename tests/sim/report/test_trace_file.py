@@ -90,7 +90,7 @@ def test_the_file_is_what_was_hashed(run_folder: Path):
 def test_a_packet_can_be_followed_in_it(run_folder: Path):
     everything = cli.invoke(app, ["trace", str(run_folder)]).stdout.splitlines()
     assert sum(" >PayloadArrived " in line for line in everything) == 3
-    arguments = ["trace", str(run_folder), "--node", "b", "--from", "5s", "--to", "5.05s"]
+    arguments = ["trace", str(run_folder), "--node", "b", "--since", "5s", "--until", "5.05s"]
     lines = cli.invoke(app, arguments).stdout.splitlines()
     assert lines
     assert all(line.startswith("5.0") and line.split()[1] == "b" for line in lines)

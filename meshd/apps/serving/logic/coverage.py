@@ -25,7 +25,6 @@ from meshd.scheduler.placement.succession import (
     PlacePasses,
     longest_stay,
 )
-from protocols import abilities
 from protocols.types import Duration, Instant, NodeId
 
 NEAREST_MAX = 64
@@ -183,4 +182,4 @@ class CoverageReader:
             return False
         idle = member.presence.idle
         offers = idle is not None and offers_kind(idle, "onnx", is_own=node == self._me)
-        return offers and self._cluster.directory.supports(node, abilities.BYTE_STREAMS)
+        return offers and self._cluster.directory.takes_streams(node)

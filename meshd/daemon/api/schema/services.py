@@ -130,7 +130,7 @@ class ServiceSummary(msgspec.Struct):
     oldest_id_age_s: float | None = None
     """Age of the oldest remembered id; null if there is none, or if that is unknown."""
     limitation: str = ""
-    """Human-readable limits that hold until all guardians are upgraded; otherwise empty."""
+    """Limits that a leader of release 0.10.0 has while it does not know a guardian; else empty."""
 
 
 class ServiceTenure(msgspec.Struct):

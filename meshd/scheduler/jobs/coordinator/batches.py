@@ -90,10 +90,7 @@ class ShardBatcher:
         for each in (each for each in candidates if each.node not in refused):
             size = self._size(job, each)
             job.on_batch(each.node, size)
-            room = min(
-                2 * size - job.unfinished[each.node],
-                size if self.cluster.directory.knows(each.node) else 1,
-            )
+            room = min(2 * size - job.unfinished[each.node], size)
             free = (
                 number
                 for number in (_own_first(job, each.node) if has_holders else job.waiting)

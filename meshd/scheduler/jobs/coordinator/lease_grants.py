@@ -185,12 +185,12 @@ class LeaseGrants:
     def _awaits_claim(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> bool:
         """Give a former holder one chance to claim its run, if an offer would restart that run.
 
-        Most offers continue it, but not those in a pipeline or those to an unknown node.
+        Most offers continue it, but not those in a pipeline.
         """
         former = job.claims.former[shard].get(node)
         if former is None or not former.is_awaited or self._loads.gaps.arrival(node, now):
             return False
-        if shard not in job.gangs and self._cluster.directory.knows(node):
+        if shard not in job.gangs:
             return False
         job.claims.former[shard][node] = former._replace(is_awaited=False)
         due_at = now + self._claim_window_ns(job, shard)
@@ -268,7 +268,7 @@ class LeaseGrants:
             offer = replace(offer, inputs=self._held_inputs.at_copies(job, shard, offer.inputs))
         if job.row.input_names:
             offer = offers.with_input_name(offer, job)
-        return offers.fitted(offer, features)
+        return offers.fitted(offer)
 
     def adopt(
         self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant
@@ -624,8 +624,7 @@ class LeaseGrants:
         self, job: ActiveJob, shard: int, holder: NodeId, epoch: int, now: Instant
     ) -> list[Effect]:
         """Have a former holder drop a shard that still waits, unless it needs work for a gap."""
-        keeps_runs = self._cluster.directory.knows(holder)
-        if not keeps_runs or self._deadlines.is_intermittent(holder, now):
+        if self._deadlines.is_intermittent(holder, now):
             return []
         return [self.messenger.send(holder, Release(job.name, shard, epoch, UNLESS_BEGUN), now)]
 
@@ -665,10 +664,8 @@ class LeaseGrants:
                 effects += self._end_lease(job, shard, row.holder, "delivered", now)
                 by_holder.setdefault(row.holder, []).append((shard, row.epoch))
         for holder, leases in by_holder.items():
-            is_known = self._cluster.directory.knows(holder)
-            size = BATCH_SHARDS_MAX if is_known else 1
-            for at in range(0, len(leases), size):
-                first, *more = leases[at : at + size]
+            for at in range(0, len(leases), BATCH_SHARDS_MAX):
+                first, *more = leases[at : at + BATCH_SHARDS_MAX]
                 release = Release(job.name, *first, "delivered", tuple(more) or None)
                 effects.append(self.messenger.send(holder, release, now))
         return effects
@@ -730,9 +727,7 @@ class LeaseGrants:
         waits = job.watches[shard].awaiting_input
         assert row.holder is not None
         if waits:
-            features = advertised_by(self._cluster, row.holder)
-            waits_ns = offers.decodable_ns(stages.wait_ns(job, shard, now), features)
-            ready = InputsReady(job.name, shard, row.epoch, (), waits_ns)
+            ready = InputsReady(job.name, shard, row.epoch, (), stages.wait_ns(job, shard, now))
         else:
             inputs = offers.consumed_inputs(job, shard)
             passed = offers.passed_files(job, shard)

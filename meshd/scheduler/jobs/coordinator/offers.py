@@ -15,13 +15,12 @@ from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
 from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.placement.estimates import claimed_ns
 from protocols.bounds import ENV_SIZE, INPUTS_MAX
-from protocols.features import OLDEST_PEER, V4_WORK_S_MAX
 from protocols.guard import Members
 from protocols.job import Input, Offer, Passed, PassedFiles, inputs_digest
 from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, image_cids
 from protocols.platforms import image_for
 from protocols.reservations import offered_limits
-from protocols.types import SECOND, Cid, Duration, Instant, NodeId
+from protocols.types import Cid, Duration, Instant, NodeId
 
 INPUT_NAME_VARIABLE = "MESHD_INPUT_NAME"
 """The environment variable in which a shard gets the name of the file from which it descends."""
@@ -114,24 +113,11 @@ def with_input_name(offer: Offer, job: ActiveJob) -> Offer:
     return replace(offer, options=options)
 
 
-def fitted(offer: Offer, features: Sequence[str]) -> Offer:
-    """Return an offer that fits in a packet, and that a node with these features can decode."""
-    offer = replace(offer, limits=offered_limits(offer.limits, features))
-    if OLDEST_PEER in features:
-        is_crowded = len(offer.passed or ()) > SOURCED_PASSED_MAX
-        return replace(offer, sources=None) if is_crowded else offer
-    return replace(
-        offer,
-        estimate_ns=decodable_ns(offer.estimate_ns, features),
-        lease_ns=decodable_ns(offer.lease_ns, features),
-        waits_ns=offer.waits_ns and decodable_ns(offer.waits_ns, features),
-        expected_ns=offer.expected_ns and decodable_ns(offer.expected_ns, features),
-    )
-
-
-def decodable_ns(time_ns: Duration, features: Sequence[str]) -> Duration:
-    """Return a duration of work, limited to one day for a node whose features are unknown."""
-    return time_ns if OLDEST_PEER in features else min(time_ns, V4_WORK_S_MAX * SECOND)
+def fitted(offer: Offer) -> Offer:
+    """Return an offer that fits in a packet, with the memory that its shard reserves."""
+    offer = replace(offer, limits=offered_limits(offer.limits))
+    is_crowded = len(offer.passed or ()) > SOURCED_PASSED_MAX
+    return replace(offer, sources=None) if is_crowded else offer
 
 
 def published_name(job: ActiveJob, number: int) -> str:

@@ -37,7 +37,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import child_id, is_child
 from meshd.scheduler.jobs.replicated_rows import result_rows
 from meshd.scheduler.jobs.states import FILES_UNPASSED, IDLE, FailedRun, Phase
-from meshd.scheduler.placement.constraints import missing_features, operator_of, regions_of
+from meshd.scheduler.placement.constraints import advertised_by, operator_of, regions_of
 from meshd.scheduler.placement.explain import RankedCandidate
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.scout import SAMPLED_DISTRICTS, Scout
@@ -53,7 +53,7 @@ from protocols.children import (
     ShardOutcome,
     StartChild,
 )
-from protocols.features import features_of
+from protocols.features import needs_network, shares_network
 from protocols.forward import addressed_site, site_address
 from protocols.job import ResultStored
 from protocols.packet_labels import PacketLabel
@@ -299,7 +299,7 @@ class Splitter:
         is_foreign = operator_of(self._cluster, node) != operator_of(self._cluster, self._me)
         if is_foreign and job.row.spec.placement.operator:
             return False
-        return not missing_features(self._cluster, node, features_of(job.row.spec))
+        return not needs_network(job.row.spec) or shares_network(advertised_by(self._cluster, node))
 
     def _start(
         self,

@@ -19,7 +19,7 @@ from meshd.scheduler.jobs.gangs import grouped
 from meshd.scheduler.jobs.states import IDLE, UNPLACED, Phase
 from meshd.scheduler.placement.request import expected_bytes
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
-from protocols.features import V4_WORK_S_MAX
+from protocols.bounds import WORK_S_MAX
 from protocols.jobspec import JobSpec, StageSpec
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -144,8 +144,8 @@ def _lacks_input(job: ActiveJob, shard: int) -> bool:
 
 
 def wait_ns(job: ActiveJob, number: int, now: Instant) -> Duration:
-    """Return how much longer a pipeline shard is expected to wait for its inputs, up to a day."""
-    return min(max(0, job.watches[number].begins_at - now), V4_WORK_S_MAX * SECOND)
+    """Return how much longer a pipeline shard is expected to wait for its inputs."""
+    return min(max(0, job.watches[number].begins_at - now), WORK_S_MAX * SECOND)
 
 
 def is_gang_placed(job: ActiveJob, number: int) -> bool:

@@ -25,7 +25,7 @@ from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.load_reports import BID_AGE_MAX_NS
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.queue_room import QUEUE_MAX, REFILL_MIN
-from protocols.features import features_of, memory_in
+from protocols.features import memory_in, needs_network
 from protocols.jobspec import JobSpec, Limits, StageSpec
 from protocols.types import SECOND, Instant, NodeId
 
@@ -170,7 +170,7 @@ class WaitPolicy:
             return job.name, first.stage
         hardware = (work.limits.slots, self._too_small_mb(work.limits), spec.accelerator)
         software = (work.kind, spec.python, tuple(spec.environments or ()), tuple(work.image or ()))
-        return job.sink, spec.placement, features_of(spec), hardware, software, first.held_by
+        return job.sink, spec.placement, needs_network(spec), hardware, software, first.held_by
 
     def _too_small_mb(self, limits: Limits) -> int:
         """Return the memory of the largest node that is too small for a shard, or 0 if none is."""

@@ -10,18 +10,15 @@ from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobRow
-from meshd.scheduler.placement.constraints import missing_features, operator_of, refuses_our_work
+from meshd.scheduler.placement.constraints import operator_of, refuses_our_work
 from meshd.scheduler.placement.replicas import stays_in_contact
 from protocols.bounds import GUARDIANS_MAX
-from protocols.features import guardian_features
 from protocols.types import Instant, NodeId
 
 
 class GuardianNeeds(NamedTuple):
     """The conditions under which a node may become a guardian of one job."""
 
-    features: frozenset[str] = frozenset()
-    """The protocol features that the node must support."""
     operator: str = ""
     """The operator to which the job is confined, or "" if it may use any."""
     home: NodeId | None = None
@@ -29,15 +26,13 @@ class GuardianNeeds(NamedTuple):
 
     @classmethod
     def from_row(cls, row: JobRow) -> GuardianNeeds:
-        return cls(guardian_features(row.spec), row.spec.placement.operator, row.home)
+        return cls(row.spec.placement.operator, row.home)
 
     def admits(self, cluster: Cluster, node: NodeId) -> bool:
         """Return whether a node meets the conditions, according to its presence."""
         if self.operator and node != self.home and operator_of(cluster, node) != self.operator:
             return False
-        if node != self.home and refuses_our_work(cluster, node):
-            return False
-        return not missing_features(cluster, node, self.features)
+        return node == self.home or not refuses_our_work(cluster, node)
 
 
 def steady_guardians(

@@ -126,9 +126,9 @@ class ShardReports:
             turn=event.turn or None,
             turn_fault=event.turn_fault or None,
         )
-        # Delay the report only if no shard needs this output and the leader is known.
+        # Delay the report only if no shard needs this output.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
-        is_batched = is_tiny and shard.offer.sink and self._directory.knows(shard.scheduler)
+        is_batched = is_tiny and shard.offer.sink
         effects = [] if is_batched else self.flush(now)
         self._unreported.append((shard, receipt, event.data))
         if is_batched and has_more and len(self._unreported) < BATCH_SHARDS_MAX:
@@ -169,6 +169,6 @@ class ShardReports:
         rate_bps = self._rates.to_bps(sink, now)
         bytes_max = pushed_bytes_max(rate_bps)
         small = {cid: data for cid, data in outputs.items() if len(data) <= bytes_max}
-        if len(small) > 1 and rate_bps >= THIN_BPS and self._directory.knows(sink):
+        if len(small) > 1 and rate_bps >= THIN_BPS:
             return self._messenger.push_batches(sink, small, now)
         return [self._messenger.push(sink, cid, data, now) for cid, data in small.items()]

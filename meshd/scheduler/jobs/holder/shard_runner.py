@@ -249,8 +249,7 @@ class ShardRunner:
         if displaced is not None or not shard.missing:
             effects += self._start(now)
         # Send `Accept` last: the coordinator may be this node, and may release a result at once.
-        may_delay = is_in_batch and offer.sink and offer.waits_ns is None
-        if may_delay and self._directory.knows(scheduler):
+        if is_in_batch and offer.sink and offer.waits_ns is None:
             return effects + (self._reports.accept_later(shard, now) if lease in self.held else [])
         return [*effects, self._messenger.send(scheduler, Accept(*lease), now)]
 
@@ -281,7 +280,7 @@ class ShardRunner:
         """Record an accepted shard, and queue its task if it has one."""
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
-        if offer.state is not None and self._directory.knows(scheduler):
+        if offer.state is not None:
             shard.secured_ns = offer.ran_ns
         self.held[shard.lease] = shard
         if task is not None:
@@ -510,8 +509,7 @@ class ShardRunner:
         if shard is None:
             return []
         inputs = shard.inputs_digest if shard.offer.inputs else None
-        wants_ack = self._directory.knows(shard.scheduler) or None
-        latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, wants_ack)
+        latest = CheckpointSaved(*shard.lease, event.state, shard.ran_ns(now), inputs, True)
         shard.saved = (*shard.saved, latest)[-SAVED_MAX:]
         self._blobs.update(shard)
         return self._reports.progress(shard, latest, now)
@@ -716,7 +714,7 @@ class ShardRunner:
 
     def _watch_run(self, shard: HeldShard, now: Instant) -> None:
         """Have a run reported when it is overdue, if its coordinator can use such a report."""
-        if self._directory.knows(shard.scheduler) and not (is_piped(shard.offer) or shard.access):
+        if not (is_piped(shard.offer) or shard.access):
             slots = self.policy.slots
             speed = shard.speed * slots / (slots + self.bidder.replica_slots)
             self._overdue.watch(shard, round(shard.run_ns / speed), now)

@@ -93,7 +93,7 @@ def no_second_holder(refusals: Collection[OutputRefusal]) -> OutputRefusal:
 
     A node whose fetch has timed out is absent rather than full, so that is no lack of room.
     """
-    unknown = "none of 0.5.0 is known that has the same operator"
+    unknown = "none is known that has the same operator"
     reasons = ", ".join(sorted({each.code for each in refusals})) or unknown
     message = f"no other node keeps a second copy of its outputs: {reasons}"
     is_temporary = any(each.may_pass and each.code != FETCH_TIMEOUT for each in refusals)

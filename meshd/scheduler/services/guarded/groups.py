@@ -132,9 +132,8 @@ class ServiceGroups:
         return effects + self._after(group, output, now)
 
     def _takes_row(self, node: NodeId, state: bytes, now: Instant) -> bool:
-        """Return whether a follower is known, and its route lets a state travel in a row."""
-        is_known = self._context.cluster.directory.knows(node)
-        return is_known and len(state) <= row_bytes_max(self._rates.to_bps(node, now))
+        """Return whether the route to a follower lets a state travel in a row."""
+        return len(state) <= row_bytes_max(self._rates.to_bps(node, now))
 
     def end(self, group: ServiceGroup, reason: str, now: Instant) -> list[Effect]:
         """Propose the end of a service, with the error code of a cancellation or else ""."""

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from meshd.base.names import some_names
 from meshd.core import (
     BlobDamaged,
     BlobFailed,
@@ -141,11 +140,6 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         """Return a running service if this node leads it, and has committed in its term."""
         return self._led.get(group)
 
-    def unknown_guardians(self, group: ServiceGroup) -> list[NodeId]:
-        """Return the unknown members and learners, for whose sake a record stays inline."""
-        others = group.raft.others if group.newest.is_inline else ()
-        return [node for node in others if not self._cluster.directory.knows(node)]
-
     def next_deadline(self) -> Instant | None:
         looks = (service.look_at for service in self._led.values())
         return earliest(*looks, *(group.next_deadline() for group in self._groups.by_id.values()))
@@ -215,13 +209,11 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             every_ns: The new interval between turns, or 0 to keep the present one.
 
         Raises:
-            MeshError: "old-guardian", "update-in-progress", "bad-service", or an error of `ask`.
+            MeshError: "update-in-progress", "bad-service", or an error of `ask`.
         """
         service = self._leading(group, now)
         if not _is_new(service, request, update_text(spec)):
             return []
-        if fault := self._unknown_guardian_fault(service, "be updated"):
-            raise MeshError("old-guardian", fault)
         update = ProgramUpdate(
             request, spec, now + self._cluster.pace.stretch(TRIAL_WAIT_NS), every_ns
         )
@@ -455,9 +447,6 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         """Commit the new program or its refusal. No turn starts before that."""
         request = (update.request, update_text(update.spec))
         old = service.group.newest_definition
-        if failure is None and (fault := self._unknown_guardian_fault(service, "be updated")):
-            failure = TurnFailure("old-guardian", fault)  # It has joined during the trial turn.
-            service.row = replace(service.row, spec=old.spec, every_ns=old.every_ns, version=None)
         if failure is not None:
             return self._on_refused(service, request, failure, now)
         definition = _updated(old, update)
@@ -468,17 +457,6 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
             service, state, [outcome], {UPDATE_KEY: msgpack.encode(definition)}, now
         )
 
-    def _answers_fault(self, service: LedService) -> str:
-        return self._unknown_guardian_fault(service, "use $MESHD_ANSWERS")
-
-    def _unknown_guardian_fault(self, service: LedService, action: str) -> str:
-        """Return the message that unknown guardians prevent an action, or ""."""
-        names = sorted(map(self._cluster.directory.name_of, self.unknown_guardians(service.group)))
-        if not names:
-            return ""
-        reason = "while the release of a guardian is unknown or too old"
-        return f"{service.name} cannot {action} {reason}; check {some_names(names, 3)}"
-
     def _propose(
         self,
         service: LedService,
@@ -487,10 +465,10 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         rows: dict[str, bytes],
         now: Instant,
     ) -> list[Effect]:
-        """Propose a state with new outcomes and rows, in a format that all guardians can read."""
+        """Propose a state with new outcomes and rows, inline while they fit there."""
         group = service.group
         state = replace(state, writes_answers=service.row.writes_answers)
-        if state.fits_inline(outcomes) or self.unknown_guardians(group):
+        if state.fits_inline(outcomes):
             return self._groups.propose(group, state.with_inline(outcomes), rows, now)
         state, written = state.with_rows(group.raft.pending_rows, outcomes)
         return self._groups.propose(group, state, rows | written, now)

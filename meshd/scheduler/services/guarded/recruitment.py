@@ -15,13 +15,12 @@ from meshd.cluster.tolerances import STEADY
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.placement.constraints import PlacementConstraints, missing_features
+from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import AHEAD_MAX_NS, choose_replicas
 from meshd.scheduler.replication.admission import is_forming
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.record import ServiceDefinition
-from protocols.features import guardian_features
 from protocols.jobspec import JobSpec
 from protocols.types import Instant, NodeId
 
@@ -83,7 +82,7 @@ class Recruitment:
 
     def admits(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a node's presence allows it to be invited, wherever it is at present."""
-        return self._can_guard(definition.spec, node) and not self.is_grounded(definition, node)
+        return self._can_guard(node) and not self.is_grounded(definition, node)
 
     def is_grounded(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a service belongs in orbit, and a node is not there."""
@@ -142,12 +141,8 @@ class Recruitment:
         is_known = node in directory.members or directory.site(node) is not None
         return is_retiring or (is_known and self.is_grounded(group.definition, node))
 
-    def _can_guard(self, spec: JobSpec, node: NodeId) -> bool:
-        return (
-            self._cluster.directory.knows(node)
-            and not missing_features(self._cluster, node, guardian_features(spec))
-            and self._ownership.has_say(node, self._me)
-        )
+    def _can_guard(self, node: NodeId) -> bool:
+        return self._cluster.directory.knows(node) and self._ownership.has_say(node, self._me)
 
     def _ranked(
         self, spec: JobSpec, taken: Collection[NodeId], ends_at: Instant, now: Instant
@@ -161,7 +156,7 @@ class Recruitment:
             for node in choose_replicas(
                 self._router, self._cluster, self._loads, self._me, taken, ends_at, now
             )
-            if self._can_guard(spec, node) and not self._cluster.obstacle(node, Role.GUARDIAN, now)
+            if self._can_guard(node) and not self._cluster.obstacle(node, Role.GUARDIAN, now)
         )
         if not _is_confined(spec):
             return able
