@@ -208,12 +208,7 @@ def _booking_texts(files: list[str]) -> dict[str, str]:
 
 
 def _texts(documents: Iterable[Document]) -> dict[str, str]:
-    texts = {}
-    for each in documents:
-        if each.warning:
-            print_warning(each.warning)
-        texts[each.file] = each.text
-    return texts
+    return {each.file: each.text for each in documents}
 
 
 def _print_answer(answer: dict[str, Any], request: dict[str, Any]) -> None:

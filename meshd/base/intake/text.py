@@ -2,23 +2,14 @@
 
 from __future__ import annotations
 
-import codecs
 import io
+import json
 import re
 import zlib
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from protocols.errors import InputError
-
-_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # first, because it starts with the UTF-16 mark
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-    (codecs.BOM_UTF8, "utf-8"),
-)
-"""Each byte-order mark with the encoding that it indicates, in the order to test them."""
 
 _FORTRAN_D = re.compile(r"[Dd](?<=[\d.].)(?=[+-]?\d{1,3}\b)", re.ASCII)
 """Pattern for a D between digits, which may introduce the exponent of a Fortran number."""
@@ -38,9 +29,6 @@ _OTHER_FILES = {
     b"%PDF": "a PDF document, not plain text",
 }
 """The magic bytes of unsupported file types, each with the advice for the error message."""
-
-_DECLARED = re.compile(rb"""\s*<\?xml[^>]*?encoding\s*=\s*["']([\w.:-]+)""")
-"""Pattern that captures the encoding named in an XML declaration."""
 
 _BLANKS = "\xa0\u2007\u2009\u202f\u3000"
 """The no-break and other Unicode spaces that are treated as ordinary spaces."""
@@ -63,8 +51,6 @@ class Document(NamedTuple):
 
     file: str
     text: str
-    warning: str = ""
-    """A warning for the user if the encoding had to be guessed, otherwise ""."""
 
 
 def unpack(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, bytes]]:
@@ -126,7 +112,7 @@ def _from_xz(data: bytes, size: int) -> bytes:
 def decode(data: bytes, file: str) -> Document:
     """Decode a file's bytes to text with Unix line endings and no byte-order mark.
 
-    The encoding is detected. Invalid UTF-8 is decoded as Windows-1252, with a warning.
+    The file must be in UTF-8, UTF-16 or UTF-32.
 
     Raises:
         InputError: "unreadable-file" if the data is not text or cannot be decoded.
@@ -134,46 +120,18 @@ def decode(data: bytes, file: str) -> Document:
     for start, what in _OTHER_FILES.items():
         if data.startswith(start):
             raise InputError("unreadable-file", f"{file} is {what}")
-    encoding = _encoding_of(data)
-    warning = ""
     try:
-        text = data.decode(encoding)
-    except LookupError:
-        message = f"{file} declares the unknown encoding {encoding!r}; save it as UTF-8"
+        text = data.decode(json.detect_encoding(data))
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        message = f"{file} line {line} is not {error.encoding.upper()}; save it as UTF-8"
         raise InputError("unreadable-file", message) from None
-    except UnicodeError as error:
-        line = data.count(b"\n", 0, getattr(error, "start", 0)) + 1
-        warning = f"{file} line {line} is not {encoding.upper()}"
-        if encoding != "utf-8":
-            raise InputError("unreadable-file", f"{warning}: is it cut short?") from None
-        text = data.removeprefix(codecs.BOM_UTF8).decode("cp1252", "replace")
-        warning += ": the file is read as Windows-1252; check its names, and save it as UTF-8"
     text = text.lstrip("\ufeff").rstrip("\x00\x1a")  # DOS end-of-file padding
     if "\x00" in text:
         raise InputError(
             "unreadable-file", f"{file} is not text; only gzip, xz and zip archives are supported"
         )
-    return Document(file, re.sub(r"\r\r?\n|\r", "\n", text) if "\r" in text else text, warning)
-
-
-def _encoding_of(data: bytes) -> str:
-    """Detect the encoding from a byte-order mark, the pattern of zero bytes or an XML
-    declaration.
-    """
-    for mark, encoding in _MARKS:
-        if data.startswith(mark):
-            return encoding
-    head = data[:256]
-    for high, low, encoding in (
-        (head[1::2], head[::2], "utf-16-le"),
-        (head[::2], head[1::2], "utf-16-be"),
-    ):
-        if high.count(0) - low.count(0) > max(1, len(head) // 4):
-            return encoding
-    declared = _DECLARED.match(head)
-    name = declared[1].decode().lower() if declared else "utf-8"
-    # The declaration was readable as ASCII, so the file is not UTF-16 even if it claims to be.
-    return "utf-8" if name.startswith("utf") else name
+    return Document(file, re.sub(r"\r\r?\n|\r", "\n", text) if "\r" in text else text)
 
 
 def plain_blanks(text: str) -> str:

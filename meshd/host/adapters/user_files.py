@@ -90,10 +90,7 @@ def _read_only_member(path: Path, bytes_max: int) -> bytes:
 
 
 def _text_of(data: bytes, path: Path) -> str:
-    document = decode(data, str(path))
-    if document.warning:
-        warn_once(document.warning)
-    return document.text
+    return decode(data, str(path)).text
 
 
 def _settings_of(data: bytes, path: Path) -> str:

@@ -254,7 +254,6 @@ def _read_all(
             if document.file.rpartition("/")[2] == hypatia.LINKS:
                 warnings.append(f"{document.file}: for Hypatia's links, give the unpacked folder")
             continue
-        warnings += filter(None, [document.warning])
         if isinstance(content, Catalog):
             catalogs.append((document.file, content))
             warnings += [f"{document.file}: {caution}" for caution in content.cautions]

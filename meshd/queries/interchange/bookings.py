@@ -50,7 +50,6 @@ def read_bookings(documents: Iterable[Document], reference: Instant | None = Non
             found = aws.bookings(document.file, numbers) if aws else _read(document, reference)
         rows += found.rows
         refused += found.refused
-        warnings += filter(None, [document.warning])
         warnings += (f"{document.file}: {warning}" for warning in found.warnings)
     if files and all(aws and aws.contact_list is None for _, aws in files):
         advice = "give a file from 'aws groundstation list-contacts' too"

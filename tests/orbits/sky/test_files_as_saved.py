@@ -47,7 +47,6 @@ SAVED = {
     "PowerShell": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "UTF-16 without a mark": lambda text: text.encode("utf-16-be"),
     "old Mac": lambda text: text.replace("\n", "\r").encode(),
-    "ANSI": lambda text: text.encode("cp1252"),
     "pasted": lambda text: ("\n" + text.replace("\n", "\xa0\n")).encode(),
     "gzip": lambda text: gzip.compress(text.encode("utf-16")),
     "zip": zipped,
@@ -70,6 +69,12 @@ def test_every_format_is_read_however_it_was_saved(tmp_path: Path, how: str) -> 
     assert load_stations([str(saved(STATIONS))]) == load_stations(["Tromsø=69.66,18.94,132"])
     clean = open_scenario("quickstart")
     assert open_scenario(str(saved(to_toml(clean.scenario)))).scenario == clean.scenario
+
+
+def test_a_file_in_a_legacy_encoding_is_refused_with_its_line(tmp_path: Path) -> None:
+    (tmp_path / "stations.csv").write_bytes("name,lat,lon\nŁódź,51.8,19.5\n".encode("cp1250"))
+    with pytest.raises(InputError, match=r"stations\.csv line 2 is not UTF-8; save it as UTF-8"):
+        load_stations([str(tmp_path / "stations.csv")])
 
 
 def test_quoted_text_keeps_its_blanks_and_a_bomb_is_refused(tmp_path: Path) -> None:
