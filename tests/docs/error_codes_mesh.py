@@ -656,7 +656,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Book a shorter period.",
         ),
         "older-nodes": (
-            "A daemon of release 0.9.0 knows a member that is too old to follow this sky.",
+            "An older daemon knows a member that is too old to follow this sky.",
             "Upgrade the nodes that the message names.",
         ),
         "unknown-version": (

@@ -65,6 +65,7 @@ from protocols.record import (
     KINDS,
     Beacon,
     Body,
+    Bookings,
     CarriedStatement,
     LinkState,
     Orbit,
