@@ -17,7 +17,7 @@ def save(folder: Path, node_name: str, output: bytes) -> Path:
     row = {"number": 1, "node": NODE, "node_name": node_name, "file": "raw/[1].csv"}
     row |= {"code": "ok", "message": "", "cid": cid_of(output), "files_cid": None}
     client = Mock()
-    client.patient().get.return_value = {"results": [row], "ended": True}
+    client.patient().get.return_value = {"results": [row], "ended": True, "absent": []}
     client.blob_chunks.return_value = [output]
     [result] = follow_results(client, "check", folder=folder)
     return Path(result["path"])
