@@ -40,7 +40,7 @@ from meshd.network.blobs.disk_effects import started_with
 from meshd.node.node import Node, work_at
 from meshd.orbits.lattice.lattice import light_times_ns
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
 from meshd.scheduler.zones.layout import ROUND_NS, layout_of
 from protocols.children import CHILD_PORT
@@ -56,7 +56,8 @@ from sim.engine.trace import Trace
 from sim.invariants.tags import PACKET_TAGS, message_tag
 from sim.outcomes.outcome import PacketOutcome
 from sim.scenario.errors import ScenarioError
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 WHOLE_NODES_MAX = 100_000
 """Maximum number of nodes that are whole at one time, which take about 8 GB."""

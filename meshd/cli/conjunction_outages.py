@@ -10,11 +10,12 @@ from typing import Any
 
 import msgspec
 
+from meshd.base.units import parse_duration
 from meshd.cli.outage import change_outages, known_outages
 from meshd.cli.output import print_table
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_status, print_warning, working
-from meshd.orbits.sky.timescale import format_time, parse_duration, parse_time
+from meshd.orbits.sky.timescale import format_time, parse_time
 from meshd.queries.conjunctions.pauses import SAME_EVENT_NS, Threshold, key_of, superseded, time_of
 from meshd.queries.conjunctions.report import Conjunction, SpaceObject
 from protocols.errors import InputError, MeshError

@@ -229,8 +229,9 @@ def _screen(
     pauses: Pauses | None,
     json: bool,
 ) -> None:
+    from meshd.base.units import parse_duration
     from meshd.host.offline_conjunctions import screen_files
-    from meshd.orbits.sky.timescale import format_time, parse_duration
+    from meshd.orbits.sky.timescale import format_time
     from meshd.queries.conjunctions.screening import DISTANCE_KM_MAX  # imports NumPy and SciPy
 
     if not 0 < distance_km <= DISTANCE_KM_MAX:

@@ -17,7 +17,8 @@ from meshd.base.units import parse_seconds
 from meshd.cli.connect import NodeName
 from meshd.cli.output import Columns, Home, Json, format_bytes, print_outcome, print_records
 from meshd.client.connection import Client
-from meshd.client.mesh import Letter, Mesh
+from meshd.client.letters import Letter
+from meshd.client.mesh import Mesh
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_warning
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError

@@ -226,7 +226,7 @@ def validity(at: str | None, lifetime: str) -> tuple[Instant, Duration]:
 
 def parse_lifetime(text: str, longest: str) -> Duration:
     """Parse the lifetime of a token or a certificate, which may be at most `longest`."""
-    from meshd.orbits.sky.timescale import parse_duration
+    from meshd.base.units import parse_duration
 
     if not 0 < (lifetime := parse_duration(text)) <= parse_duration(longest):
         raise InputError("usage", f"the lifetime must be above 0 and at most {longest}, not {text}")

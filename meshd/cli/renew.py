@@ -103,8 +103,9 @@ def renew(
 
     Example: meshd operator renew --expiring 30d --lifetime 365d
     """
+    from meshd.base.units import parse_duration
     from meshd.host.adapters.certificate_authority import CertificateAuthority
-    from meshd.orbits.sky.timescale import parse_duration, parse_time
+    from meshd.orbits.sky.timescale import parse_time
 
     if bool(nodes) + every + (expiring is not None) != 1:
         raise InputError("usage", "name the nodes to renew, or give either --all or --expiring")

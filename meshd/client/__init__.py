@@ -27,7 +27,8 @@ from meshd.client.joblib_hook import offer_to_joblib
 
 _MODULES = {
     "meshd.client.aio": ("AsyncMesh",),
-    "meshd.client.mesh": ("Letter", "Mesh"),
+    "meshd.client.letters": ("Letter",),
+    "meshd.client.mesh": ("Mesh",),
     "meshd.apps.executor.errors": (
         "BrokenMeshExecutor",
         "CallStopped",
@@ -50,7 +51,8 @@ if TYPE_CHECKING:
         WorkerLost,
     )
     from meshd.client.aio import AsyncMesh
-    from meshd.client.mesh import Letter, Mesh
+    from meshd.client.letters import Letter
+    from meshd.client.mesh import Mesh
     from meshd.host.jobfiles.schema import Job, Placement, Region, Stage
     from protocols.errors import InputError, MeshError, NotFound
     from protocols.jobspec import Limits

@@ -17,7 +17,8 @@ from meshd.daemon.api.schema import Problem
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.laboratory_folder import InjectedFault, LaboratoryState
 from meshd.host.adapters.libp2p.links import EmulatedShape, Libp2pLinks, LinkInfo
-from meshd.network.forwarding.neighbours import HANDSHAKE_NS, Neighbour
+from meshd.network.forwarding.handshake import Neighbour
+from meshd.network.forwarding.neighbours import HANDSHAKE_NS
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.route_rates import THIN_BPS
 from protocols.types import SECOND, Instant, LinkId

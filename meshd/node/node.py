@@ -89,7 +89,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.outputs.predecessors import Predecessors
 from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.ownership import trusts_others

@@ -15,12 +15,13 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from meshd.base.units import parse_duration
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from meshd.orbits.contacts.plan import SPAN_MAX_NS, ContactPlan
 from meshd.orbits.contacts.plan_builder import build_plan
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM
-from meshd.orbits.sky.timescale import DAY, FloatArray, format_time, parse_duration
+from meshd.orbits.sky.timescale import DAY, FloatArray, format_time
 from meshd.queries.timeline import positions_of, valid_until
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival
 from meshd.routing.fewest_hops import fewest_hops

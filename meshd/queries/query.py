@@ -10,8 +10,9 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from meshd.base.units import parse_duration
 from meshd.orbits.contacts.terrestrial import FIBRE_INDEX
-from meshd.orbits.sky.timescale import format_time, parse_duration
+from meshd.orbits.sky.timescale import format_time
 from meshd.queries.answer import (
     ROUTE_WINDOW_NS,
     Json,

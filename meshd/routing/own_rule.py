@@ -30,8 +30,7 @@ from meshd.orbits.sky.frames import latitudes_deg
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival_at, transmission_ns
 from meshd.routing.overlay import EMPTY, Overlay
-from meshd.routing.rule_instance import PARAMETERS as PARAMETERS
-from meshd.routing.rule_instance import HopReport, RuleInstance, loop_rescue_of
+from meshd.routing.rule_instance import PARAMETERS, HopReport, RuleInstance, loop_rescue_of
 from meshd.routing.rule_packet import DROP, DROPPED, PacketView
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.errors import InputError

@@ -9,7 +9,7 @@ from itertools import pairwise
 from meshd.base.intake.functions import UserFunction
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.coordinator.dispatcher import PLACEMENT_BACKOFF
+from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF
 from meshd.scheduler.placement.candidates import NEVER_NS
 from protocols.forward import TransferHint
 from protocols.record import Bookings

@@ -15,7 +15,7 @@ from protocols.errors import InputError
 from sim.cli.options import NoOut
 from sim.cli.output import EXIT_UNMET, fail, print_warnings
 from sim.cli.studies import StudyCommand, start_study
-from sim.invariants.checker import Violation
+from sim.invariants.invariant import Violation
 from sim.report.atomic import check_writable, drafts_folder
 from sim.report.run_folder import REPORT_FILE
 from sim.report.study_folder import Findings

@@ -18,7 +18,7 @@ from meshd.cli.output import format_duration
 from meshd.host.adapters.terminal import live_progress
 from meshd.orbits.sky import parse_duration
 from protocols.types import SECOND, Instant
-from sim.experiment import TimeCallback
+from sim.drivers.scripts.scenario_runner import TimeCallback
 from sim.scenario.modes import QUICK_ACTIONS, TRAFFIC, can_fail
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.topology import Topology, roster_of

@@ -32,17 +32,10 @@ from sim.cli.output import (
     print_warnings,
 )
 from sim.cli.progress import run_progress
-from sim.experiment import (
-    DriverName,
-    RealTimeOptions,
-    TimeCallback,
-    drawn_for,
-    driver_of,
-    open_scenario,
-    prepare,
-    run_experiment,
-)
-from sim.invariants.checker import Violation
+from sim.drivers.daemons.real_options import RealTimeOptions
+from sim.drivers.scripts.scenario_runner import TimeCallback
+from sim.experiment import DriverName, drawn_for, driver_of, open_scenario, prepare, run_experiment
+from sim.invariants.invariant import Violation
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.parity import ParityResult, compare_outcomes
 from sim.outcomes.result import (

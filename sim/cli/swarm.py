@@ -28,10 +28,11 @@ from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
 from sim.fuzz.campaign import CampaignResult, SeedCost, run_campaign
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
-from sim.fuzz.generator import RECOVERY_S, generate_scenario, select_seeds
+from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.ledgers import LEDGER_SEEDS, LEDGER_SOMETIMES
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LOST_DISK_SOMETIMES
 from sim.fuzz.pairs import all_pairs, never_met
+from sim.fuzz.recovery_time import RECOVERY_S
 from sim.fuzz.seed_run import run_scenario
 from sim.fuzz.shrinker import Shrinker
 from sim.fuzz.silences import SILENCE_SEEDS, SILENCE_SOMETIMES

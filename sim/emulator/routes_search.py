@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 import numpy as np
 
+from meshd.base.mesh_tables import Cable
 from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS, FixedLightTimes, plan_with_rows
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
@@ -27,7 +28,7 @@ from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 from sim.emulator.routes_faults import LinkFaults
 from sim.research.network import light_times_at
 from sim.research.path_trace import serving_sites
-from sim.scenario.schema import Cable, ContactWindow, Scenario, rates_of
+from sim.scenario.schema import ContactWindow, Scenario, rates_of
 from sim.scenario.topology import Topology
 
 PLAN_NS = 2 * MINUTE

@@ -11,7 +11,7 @@ from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import HardState, hard_states
 from meshd.scheduler.services.guarded.record import stored_records
-from meshd.scheduler.services.unguarded import SERVICE_ROW
+from meshd.scheduler.services.service import SERVICE_ROW
 from protocols.types import JobId, NodeId
 
 

@@ -20,9 +20,9 @@ from msgspec.structs import replace
 import protocols
 from meshd.core import CloseLink, PayloadArrived, PayloadOffered, SendFrame
 from meshd.network.forwarding.batching import PayloadBatcher
-from meshd.network.forwarding.custody import Key
 from meshd.network.forwarding.echo import PING_PORT, PONG_PORT, Echo
 from meshd.network.forwarding.encryption import Protection
+from meshd.network.forwarding.fair_queue import Key
 from meshd.network.forwarding.flow_control import ACK_MARGIN_NS
 from meshd.network.forwarding.lanes import frame_bytes
 from meshd.node.node import RESERVED_PORTS

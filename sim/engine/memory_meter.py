@@ -13,8 +13,8 @@ from math import ceil, log2
 from typing import NamedTuple, TypeAlias
 
 from meshd.base.names import some_names
-from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.forwarding.custody import Custody
+from protocols.blob import BLOB_PORT
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.transfer_budget import TRANSFER_MEMORY_MB_MAX
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId

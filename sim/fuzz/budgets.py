@@ -7,8 +7,9 @@ from random import Random
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshd.base.mesh_tables import Hardware
 from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
-from sim.scenario.schema import Hardware, Scenario
+from sim.scenario.schema import Scenario
 
 BUDGETS_FIRST_SEED = 1_000
 """First seed in each million whose nodes may have other budgets than the smallest."""

@@ -12,12 +12,13 @@ from random import Random
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.orbits.sky.timescale import parse_duration
+from meshd.base.mesh_tables import Cable
+from meshd.base.units import parse_duration
 from protocols.types import SECOND
 from sim.faults.registry import format_seconds
 from sim.fuzz.recovery_time import RECOVERY_S
 from sim.scenario.actions import Action, Destroy, Kill, Outage, Pause, Remove, Retry, Submit, Wipe
-from sim.scenario.schema import Cable, Liveness, NodeRules, Scenario
+from sim.scenario.schema import Liveness, NodeRules, Scenario
 
 CHAIN_SEEDS = range(3_000_000, 4_000_000)
 """The seeds whose scenarios come from this module."""

@@ -8,12 +8,13 @@ from random import Random
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshd.base.mesh_tables import Hardware
 from meshd.base.units import parse_duration
 from protocols.types import SECOND
 from sim.faults.registry import format_seconds
 from sim.scenario.actions import Bootstrap, Destroy, Revoke, Start, Submit
 from sim.scenario.node_selection import as_names
-from sim.scenario.schema import Hardware, Scenario
+from sim.scenario.schema import Scenario
 
 CLUSTER_FIRST_SEED = 1_000_000
 """The first seed whose mesh is a shared cluster. Earlier seeds keep the scenarios that they had."""

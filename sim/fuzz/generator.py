@@ -47,7 +47,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from meshd.orbits.sky.timescale import parse_duration
+from meshd.base.units import parse_duration
 from protocols.errors import InputError
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
@@ -73,8 +73,7 @@ from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LostDiskScenario
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
-from sim.fuzz.recovery_time import RECOVERY_S as RECOVERY_S
-from sim.fuzz.recovery_time import with_recovery_time
+from sim.fuzz.recovery_time import RECOVERY_S, with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_fleet_changes, with_residents
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from sim.drivers.heap import discrete_event
 from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.history.entries import History
 from sim.invariants.invariant import Violation
 from sim.scenario.schema import Scenario

@@ -13,7 +13,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from meshd.orbits.sky.timescale import parse_duration
+from meshd.base.units import parse_duration
 from meshd.scheduler.jobs.coordinator.split import CHILD_SHARDS_MAX
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream

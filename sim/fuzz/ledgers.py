@@ -12,6 +12,7 @@ from typing import Literal
 
 from msgspec.structs import replace
 
+from meshd.base.mesh_tables import Cable
 from sim.faults.registry import FAULTS, FaultScope, format_seconds
 from sim.fuzz.recovery_time import RECOVERY_S
 from sim.fuzz.topologies import RandomTopology, generate_lattice_topology
@@ -24,7 +25,7 @@ from sim.scenario.actions import (
     StopServiceAction,
     Wipe,
 )
-from sim.scenario.schema import Cable, LinkRules, Liveness, NodeRules, Scenario
+from sim.scenario.schema import LinkRules, Liveness, NodeRules, Scenario
 
 LEDGER_SEEDS = range(6_000_000, 7_000_000)
 """The seeds that have these scenarios."""

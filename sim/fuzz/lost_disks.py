@@ -12,10 +12,11 @@ from random import Random
 
 from msgspec.structs import replace
 
+from meshd.base.mesh_tables import Cable
 from sim.faults.registry import format_seconds
 from sim.fuzz.recovery_time import RECOVERY_S
 from sim.scenario.actions import Action, Cancel, Drain, Kill, Outage, Post, Reboot, Submit, Wipe
-from sim.scenario.schema import Cable, Liveness, NodeRules, Scenario
+from sim.scenario.schema import Liveness, NodeRules, Scenario
 
 LOST_DISK_SEEDS = range(4_000_000, 5_000_000)
 """The seeds that have these scenarios."""

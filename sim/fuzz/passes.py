@@ -11,11 +11,12 @@ from random import Random
 
 from msgspec.structs import replace
 
+from meshd.base.mesh_tables import Cable
 from sim.faults.registry import format_seconds
 from sim.fuzz.pass_errors import TOLERATED_S, draw_truth
 from sim.fuzz.recovery_time import fleet_recovery_s
 from sim.scenario.actions import Action, Cut, Destroy, Drain, Kill, MapCalls, Submit
-from sim.scenario.schema import Cable, ContactWindow, Liveness, NodeRules, Scenario
+from sim.scenario.schema import ContactWindow, Liveness, NodeRules, Scenario
 
 PASS_LENGTHS_S = (2, 40, 240, 240, 480, 480)
 """The lengths from which that of each pass is drawn. Two seconds barely suffice for a link."""

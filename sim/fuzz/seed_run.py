@@ -10,7 +10,7 @@ from protocols.errors import MeshError
 from sim.drivers.heap import discrete_event
 from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.pairs import capabilities_of
 from sim.invariants.invariant import Violation

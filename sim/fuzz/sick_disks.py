@@ -7,7 +7,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from meshd.orbits.sky.timescale import parse_duration
+from meshd.base.units import parse_duration
 from protocols.types import SECOND
 from sim.faults.registry import SICK_DISK_FAULTS, SICK_DISKS_SHARE, FaultScope
 from sim.scenario.actions import Action, Serve, Submit

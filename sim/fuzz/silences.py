@@ -11,10 +11,11 @@ from random import Random
 
 from msgspec import UNSET
 
+from meshd.base.mesh_tables import Cable
 from sim.faults.registry import format_seconds
 from sim.fuzz.recovery_time import RECOVERY_S
 from sim.scenario.actions import Action, Cut, Outage, Pause, Submit
-from sim.scenario.schema import Cable, Liveness, NodeRules, Scenario
+from sim.scenario.schema import Liveness, NodeRules, Scenario
 
 SILENCE_SEEDS = range(5_000_000, 6_000_000)
 """The seeds that have these scenarios."""

@@ -16,12 +16,13 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
 from msgspec import UNSET, UnsetType
 
+from meshd.base.mesh_tables import Cable, Subset
 from meshd.orbits.contacts import build_plan, policy_with
 from meshd.orbits.lattice import Lattice
 from meshd.orbits.sky import CITIES, find_city, format_time, parse_time, sky_from_preset
 from protocols.types import MINUTE, SECOND
 from sim.faults.registry import format_seconds
-from sim.scenario.schema import Cable, ContactWindow, Subset
+from sim.scenario.schema import ContactWindow
 
 if TYPE_CHECKING:
     import networkx as nx

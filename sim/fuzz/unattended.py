@@ -9,10 +9,11 @@ from random import Random
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from meshd.base.mesh_tables import Cable, Hardware
 from protocols.types import SECOND
 from sim.faults.registry import SMALL_DISK, UNATTENDED_FAULTS, FaultScope, format_seconds
 from sim.scenario.actions import Action, Publish, Renew, Standing, Wipe
-from sim.scenario.schema import Cable, ContactWindow, Hardware, Liveness, NodeRules, Scenario
+from sim.scenario.schema import ContactWindow, Liveness, NodeRules, Scenario
 
 UNATTENDED_FIRST_SEED = 2_000_000
 """The first seed with unattended nodes. Earlier seeds keep the scenarios that they had."""

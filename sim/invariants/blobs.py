@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meshd.core import PayloadLost
-from meshd.network.blobs.disk_effects import BLOB_PORT
+from protocols.blob import BLOB_PORT
 from protocols.types import SECOND, Instant
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require

@@ -30,10 +30,11 @@ from meshd.node.subscribers import Part
 from meshd.scheduler.jobs import archive
 from meshd.scheduler.jobs.coordinator import coordinator
 from meshd.scheduler.jobs.guardian import replicator
-from meshd.scheduler.jobs.holder import shard_runner
+from meshd.scheduler.jobs.holder.admission import HELD_MAX
 from meshd.scheduler.jobs.sink import sink
 from meshd.scheduler.placement import auction, broker, slots
 from meshd.scheduler.services import unguarded
+from meshd.scheduler.services.service import REQUESTS_MAX
 from protocols.bounds import CHUNK_BYTES_MAX, SUSPICIONS_MAX
 from protocols.priority import Priority
 from protocols.types import MINUTE
@@ -240,7 +241,7 @@ def _jobs(node: Node) -> tuple[Usage, ...]:
         ("placement explanations", view.explanations, broker.EXPLANATIONS_MAX),
         ("slots reserved", view.holds, slots.HOLDS_MAX),
         ("jobs replicated", len(view.replicas), replicator.REPLICATED_JOBS_MAX),
-        ("shards held", len(view.held), shard_runner.HELD_MAX),
+        ("shards held", len(view.held), HELD_MAX),
         ("results", view.results, sink.RESULTS_MAX),
     )
 
@@ -252,7 +253,7 @@ def _services(node: Node) -> tuple[Usage, ...]:
     return (
         ("services", len(running), unguarded.SERVICES_MAX),
         ("services, including stopped ones", len(known), unguarded.SERVICES_KEPT_MAX),
-        ("requests of a service", requests, unguarded.REQUESTS_MAX),
+        ("requests of a service", requests, REQUESTS_MAX),
     )
 
 

@@ -53,9 +53,7 @@ from sim.engine.medium import Link, LinkChannel, Transmission
 from sim.engine.simulator import Simulator
 from sim.invariants import INVARIANTS
 from sim.invariants.changes import Work, WorkWatch
-from sim.invariants.invariant import Invariant, Step, Trigger
-from sim.invariants.invariant import Violation as Violation
-from sim.invariants.invariant import require as require
+from sim.invariants.invariant import Invariant, Step, Trigger, require
 from sim.invariants.liveness import check_liveness
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.packets import CustodyConservation

@@ -23,7 +23,7 @@ from meshd.core import (
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobState
 from meshd.scheduler.jobs.coordinator.store import shard_key
-from meshd.scheduler.jobs.holder.shard_runner import Lease
+from meshd.scheduler.jobs.holder.held_shard import Lease
 from meshd.scheduler.jobs.identity import JOB_EXISTS
 from meshd.scheduler.jobs.job_ids import is_task, parse_id
 from meshd.scheduler.jobs.states import (

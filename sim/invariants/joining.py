@@ -8,7 +8,7 @@ from meshd.core import BootstrapAddressChanged, OpenLink, Started
 from meshd.network.forwarding import bootstrap
 from meshd.network.forwarding.standing_links import ADDRESSES_MAX
 from meshd.node.node import Node
-from meshd.scheduler.jobs.holder.shard_runner import HeldShard, RunState, expected_run_ns
+from meshd.scheduler.jobs.holder.held_shard import HeldShard, RunState, expected_run_ns
 from meshd.scheduler.jobs.states import Phase
 from protocols.jobspec import PlacementSpec
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 
 from meshd.network.forwarding.echo import PONG_PORT
-from meshd.network.forwarding.forwarder import REPORT_PORT
 from meshd.node.node import Node
 from meshd.routing.peer_lookups import LOOKUP_PORT
 from meshd.scheduler.services.guarded.groups import SERVICE_GUARD_PORT
@@ -14,7 +13,7 @@ from meshd.scheduler.services.guarded.record import ServiceDefinition
 from meshd.scheduler.services.service import ServiceRow
 from protocols.features import STREAM_PORT
 from protocols.files import FILE_PORT
-from protocols.forward import Packet
+from protocols.forward import REPORT_PORT, Packet
 from protocols.resident import RESIDENT_PORT
 from protocols.service import NEVER_S
 from protocols.types import SECOND, Cid, JobId

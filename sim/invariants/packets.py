@@ -10,7 +10,8 @@ import protocols
 from meshd.core import Effect, Note, PayloadArrived, PayloadLost, SendFrame, Started
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.network.forwarding.clock_offsets import expiry
-from meshd.network.forwarding.custody import Key, custody_row, restore_packets
+from meshd.network.forwarding.custody import custody_row, restore_packets
+from meshd.network.forwarding.fair_queue import Key
 from meshd.node.subscribers import Part
 from protocols import LinkMessage
 from protocols.forward import CONGESTED, Accepted, Packet, Refused, covered, hop_limit_max, is_run

@@ -7,7 +7,7 @@ from __future__ import annotations
 from meshd.core import Effect, Note
 from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.identity import service_of
-from meshd.scheduler.services.unguarded import SERVICE_ROW, Service, ServiceRow
+from meshd.scheduler.services.service import SERVICE_ROW, Service, ServiceRow
 from protocols.types import Instant
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require

@@ -7,8 +7,8 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from meshd.core import ReportJob, RunShard, ShardFinished, StopShard
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, RunState, expected_run_ns
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.job import DISPLACED, PREEMPTED, Offer
 from protocols.types import Instant, JobId
 from sim.engine.host import Host

@@ -21,8 +21,7 @@ from meshd.core import (
 )
 from meshd.core.blob_ledger import footprint
 from meshd.core.storage import DAMAGED
-from meshd.network.blobs.disk_effects import BLOB_PORT
-from protocols.blob import Chunk, ChunkBatch
+from protocols.blob import BLOB_PORT, Chunk, ChunkBatch
 from protocols.fixed_texts import describe_faulty_blob
 from protocols.types import Cid
 from sim.engine.host import Host

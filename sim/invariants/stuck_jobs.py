@@ -6,12 +6,12 @@ import msgspec
 
 import protocols
 from meshd.core import OwnerKind
-from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.forwarding.batching import PARCEL_PORT
 from meshd.node.node import Node
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.blob import BLOB_PORT
 from protocols.forward import Packet
 from protocols.guard import NodeHeartbeat, NodeHeartbeatReply
 from protocols.job import Bid, Probe

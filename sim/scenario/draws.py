@@ -10,12 +10,13 @@ from random import Random
 
 import msgspec
 
+from meshd.base.mesh_tables import NodePair
 from meshd.orbits.sky import format_time, parse_duration
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import Disturb, Serve, Submit
 from sim.scenario.errors import ScenarioError
-from sim.scenario.schema import NodePair, Scenario
+from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
 DRAWN_PLANE = "drawn-plane"

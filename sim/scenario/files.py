@@ -26,6 +26,7 @@ from meshd.base.intake.documents import (
 )
 from meshd.base.intake.key_faults import KeyFault, fields_of, shape_faults, with_rates_as_numbers
 from meshd.base.intake.places import is_station_file
+from meshd.base.mesh_tables import Hardware
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.craft_files import read_craft_file
 from meshd.host.adapters.user_files import expand_station_files, read_user_settings, read_user_text
@@ -57,13 +58,7 @@ from sim.scenario.lineage import reuse_mistakes
 from sim.scenario.node_selection import link_ends
 from sim.scenario.own_functions import check_names, with_sources
 from sim.scenario.regions import with_outlines
-from sim.scenario.schema import (
-    Hardware,
-    Liveness,
-    NodeRules,
-    Scenario,
-    Truth,
-)
+from sim.scenario.schema import Liveness, NodeRules, Scenario, Truth
 from sim.scenario.script_actions import CALLER
 from sim.scenario.size_limits import check_job_size, with_size_advice
 from sim.scenario.topology import OVERTIME_MAX_NS

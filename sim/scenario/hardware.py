@@ -8,15 +8,16 @@ from typing import NamedTuple
 from msgspec import UNSET, UnsetType
 
 from meshd.base.intake.functions import is_function_name
+from meshd.base.mesh_tables import Hardware
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.orbits.sky import parse_duration
 from meshd.orbits.sky.sky import Kind
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
 from protocols.transfer_budget import PlannedLink, derive_memory_mb
 from sim.scenario.node_selection import select_nodes
-from sim.scenario.schema import Hardware, NodeRules, Scenario
+from sim.scenario.schema import NodeRules, Scenario
 from sim.scenario.topology import Topology
 
 

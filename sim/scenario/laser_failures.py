@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from meshd.base.mesh_tables import NodePair
 from meshd.orbits.sky import parse_duration
 from protocols.types import SECOND, Duration, Instant
 from sim.engine.random_streams import random_fraction, random_stream
 from sim.scenario.actions import Cut
 from sim.scenario.errors import ScenarioError
 from sim.scenario.lattice_plan import ALL_WHOLE
-from sim.scenario.schema import LaserFailures, NodePair, Scenario
+from sim.scenario.schema import LaserFailures, Scenario
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology
 
 LASER_FAILURES_MAX = 200_000

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 import numpy as np
 
+from meshd.base.mesh_tables import Subset
 from meshd.orbits.contacts import policy_for
 from meshd.orbits.contacts.plan import (
     ContactColumns,
@@ -24,7 +25,7 @@ from meshd.orbits.sky import sky_from_preset
 from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.scenario.errors import ScenarioError
-from sim.scenario.schema import Scenario, Subset
+from sim.scenario.schema import Scenario
 
 WHOLE_LATTICE_MAX = 5_000
 """Maximum number of sites in a lattice of which every site is simulated as a whole node."""

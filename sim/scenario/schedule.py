@@ -11,6 +11,7 @@ import msgspec
 import numpy as np
 from msgspec import UNSET
 
+from meshd.base.mesh_tables import NodePair
 from meshd.orbits.sky import Sky, parse_duration
 from protocols.types import SECOND, Cid, Instant, NodeId
 from sim.engine.random_streams import random_stream
@@ -43,7 +44,7 @@ from sim.scenario.laser_failures import laser_cuts
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.node_selection import affected_nodes, as_names, link_ends, select_nodes
 from sim.scenario.regions import radius_of, satellites_over, with_region
-from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
+from sim.scenario.schema import LetterFlow, PacketFlow, Scenario
 from sim.scenario.topology import Topology
 from sim.scenario.workload import stored_job
 

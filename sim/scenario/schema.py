@@ -7,11 +7,17 @@ from typing import Annotated, Literal, TypeAlias, get_args
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import DEFAULT_EPOCH, LinkRate, Mebibytes, Slots, TransferMemory
-from meshd.base.mesh_tables import Cable as Cable
-from meshd.base.mesh_tables import Hardware as Hardware
-from meshd.base.mesh_tables import NodePair as NodePair
-from meshd.base.mesh_tables import Subset as Subset
+from meshd.base.mesh_tables import (
+    DEFAULT_EPOCH,
+    Cable,
+    Hardware,
+    LinkRate,
+    Mebibytes,
+    NodePair,
+    Slots,
+    Subset,
+    TransferMemory,
+)
 from meshd.orbits.contacts.access_profile import AccessProfile
 from meshd.orbits.contacts.link_policy import Ground, Lasers
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS

@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from meshd.base.intake.functions import UserFunction
+from meshd.base.mesh_tables import Subset
 from meshd.host.adapters.sky_files import (
     check_memory,
     hypatia_files,
@@ -47,7 +48,7 @@ from sim.scenario.input_files import read_booking_files, read_documents
 from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules, placement_of
-from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset, rates_of
+from sim.scenario.schema import LinkRules, RosterKind, Scenario, rates_of
 from sim.scenario.script_actions import may_do
 from sim.scenario.true_sky import TimedRequest, TrueSky
 from sim.scenario.truth import clock_errors, true_plan, with_ground_contacts_of

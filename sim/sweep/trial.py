@@ -22,7 +22,7 @@ from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
 from protocols.errors import MeshError
 from sim.experiment import DriverName, ScriptFailed, load_script, prepare, run_experiment
-from sim.invariants.checker import Violation
+from sim.invariants.invariant import Violation
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import summarize_failed_run, summarize_run

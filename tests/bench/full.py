@@ -12,10 +12,11 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
+from meshd.base.mesh_tables import Cable
 from sim.drivers.daemons.simulated_time import run_mesh
 from sim.drivers.mesh import Mesh
 from sim.outcomes.outcome import Outcome
-from sim.scenario.schema import Cable, Scenario
+from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 
 SIDE = 8

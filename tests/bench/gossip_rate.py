@@ -18,13 +18,13 @@ from meshd.orbits.contacts import policy_with
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.zones.layout import ROUND_NS, ZoneLayout, layout_of
 from protocols.types import HOUR, MINUTE, SECOND
 from protocols.zones import LivenessPage
 from sim.engine.host import Host
 from sim.lazy_world import LazyWorld
-from sim.world import WorldOptions
+from sim.world_options import WorldOptions
 
 START = WALKER_EPOCH + 12 * HOUR + 5 * MINUTE
 """The start of the run, after which the aggregators stay the same for a quarter of an hour."""

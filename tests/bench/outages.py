@@ -18,14 +18,16 @@ from meshd.node.node import Node
 from meshd.orbits.contacts import policy_with
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.holder.shard_runner import HeldShard, WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.held_shard import HeldShard
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.experiment import DriverName, run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile, scenario_from_mapping, to_toml
 from sim.scenario.lattice_plan import plan_of_lattice
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.operator_steps import announce_outage
 from tests.sim.sample_worlds import add_sites
 

@@ -17,10 +17,11 @@ from rich.table import Table
 
 from meshd.orbits.contacts import build_plan, policy_for
 from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.engine.random_streams import random_stream
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.bench.measure import in_a_process, memory_peak_mb
 from tests.sim.sample_worlds import add_sites
 

@@ -19,14 +19,15 @@ from meshd.daemon.handlers.job_traffic import measured_traffic
 from meshd.orbits.contacts import ContactPlan, build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.job import Traffic
 from protocols.types import MINUTE, SECOND, Cid
 from sim.engine.blob_store import MemoryBlobStore
 from sim.scenario.actions import Submit
 from sim.scenario.workload import stored_job
-from sim.world import World, WorldOptions, submit_job
+from sim.world import World, submit_job
+from sim.world_options import WorldOptions
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.sim.sample_worlds import add_sites
 

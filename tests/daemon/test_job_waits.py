@@ -17,15 +17,16 @@ from meshd.node.requests.job_waits import JobWaits, describe_start
 from meshd.orbits.contacts import build_plan
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.held_shard import RunState
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.placement.queue_forecast import NodeRun, queue_waits
 from meshd.scheduler.placement.request import PlacementRequest
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, JobId, NodeId
 from sim.engine.modelled_shards import task_command
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.operator_steps import announce_outage
 from tests.sim.sample_worlds import add_sites
 

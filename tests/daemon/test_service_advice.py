@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from meshd.scheduler.services.service import Service, ServiceRow
 from meshd.scheduler.services.status import diagnosis
-from meshd.scheduler.services.unguarded import Service, ServiceRow
 from protocols.jobspec import JobSpec, ShardSpec
 
 

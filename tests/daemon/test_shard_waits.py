@@ -13,8 +13,8 @@ import pytest
 from meshd.cli.job_words import describe_shard_wait
 from meshd.daemon.handlers.job_diagnosis import describe_hand_back
 from meshd.node.requests.job_waits import PHRASES, JobWaits
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.held_shard import RunState
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.wait import Awaited
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec

@@ -10,10 +10,11 @@ from typing import get_args
 import msgspec
 from msgspec import inspect as types
 
+from meshd.base.mesh_tables import Hardware
 from meshd.orbits.contacts.link_policy import LinkPolicy
 from sim.scenario.actions import Action
 from sim.scenario.actions.base import TemporaryNodeAction
-from sim.scenario.schema import Hardware, LinkRules, NodeRules, Scenario
+from sim.scenario.schema import LinkRules, NodeRules, Scenario
 from tests.docs.markdown_tables import anchor, code, field_docs, page, table, with_units
 from tests.docs.reference_config import describe
 

@@ -8,10 +8,11 @@ import msgspec
 import networkx as nx
 import pytest
 
+from meshd.base.mesh_tables import Hardware
 from meshd.local.layout import LOCAL_NODES_MAX, LocalLayout, TopologyName, read_layout, shape_of
 from meshd.local.links import connected_groups
 from protocols.errors import InputError
-from sim.scenario.schema import Hardware, NodeRules, Scenario
+from sim.scenario.schema import NodeRules, Scenario
 
 FILE = """\
 duration = "1m"

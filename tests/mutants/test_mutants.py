@@ -11,7 +11,8 @@ from dataclasses import replace
 
 import pytest
 
-from sim.scenario.schema import Cable, Scenario
+from meshd.base.mesh_tables import Cable
+from sim.scenario.schema import Scenario
 from tests.mutants.hunt import MUTANTS, SCENARIOS, Catch, hunt_stored, store
 from tests.stored_scenarios import StoredScenario
 

@@ -19,7 +19,8 @@ from pathlib import Path
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import cabled
 
 CALLS_MAX = {

@@ -11,7 +11,8 @@ from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import NodeContext, new_context
 from meshd.network.gossip.gossip import Gossip
 from meshd.network.gossip.scope import GossipScope
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.sink.sink import Sink

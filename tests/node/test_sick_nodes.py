@@ -13,7 +13,8 @@ from protocols.types import MINUTE, SECOND
 from sim import Simulation
 from sim.invariants.liveness import check_liveness
 from sim.scenario.actions import Submit
-from sim.world import WorldOptions, submit_job
+from sim.world import submit_job
+from sim.world_options import WorldOptions
 from tests.scheduler.services.service_groups import leader, pause_s, serve, turn
 from tests.sim.sample_worlds import cabled
 

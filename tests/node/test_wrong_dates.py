@@ -10,7 +10,8 @@ from meshd.core.storage import Retention
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky import WALKER_EPOCH
 from protocols.types import HOUR, MINUTE, SECOND, Duration, PacketId
-from sim.world import World, WorldOptions, post_letter
+from sim.world import World, post_letter
+from sim.world_options import WorldOptions
 from tests.scheduler.standing import standing_worlds
 from tests.sim.sample_worlds import IDLE, LIGHT, WORKER, add_sites
 

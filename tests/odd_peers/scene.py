@@ -47,7 +47,8 @@ from sim.engine.host import Host
 from sim.engine.requests import ClientRequest, RequestWatcher
 from sim.invariants.encryption import plain_text_of
 from sim.scenario.actions import Submit
-from sim.world import World, WorldOptions, post_letter, submit_job
+from sim.world import World, post_letter, submit_job
+from sim.world_options import WorldOptions
 from tests.odd_peers.alterations import Alterations, plain
 from tests.sim.sample_worlds import IDLE, WORKER, iridium_plan
 

@@ -10,7 +10,7 @@ from meshd.scheduler.jobs.outputs.census import as_outputs
 from meshd.scheduler.jobs.outputs.surplus_copies import _Comparison
 from protocols.files import FILE_PORT, CheckCopies, CopiesChecked
 from protocols.types import SECOND
-from sim.world import WorldOptions
+from sim.world_options import WorldOptions
 from tests.odd_peers.alterations import plain
 from tests.odd_peers.scene import PORTS, Sample, alterations_in, deliver
 from tests.scheduler.outputs.copy_worlds import counts, publishing

@@ -27,7 +27,8 @@ from protocols.job import Bid
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.odd_peers.scene import TYPES, altered, busy_world, deliver, samples, trial
 from tests.sim.sample_worlds import START, WORKER, cabled, submit
 

@@ -14,7 +14,7 @@ from meshd.scheduler.recovery.answers import find_jobs, read_record
 from protocols.guard import Row
 from protocols.recovery import FindJobs, ReadRecord
 from protocols.types import SECOND
-from sim.world import WorldOptions
+from sim.world_options import WorldOptions
 from tests.odd_peers.alterations import plain
 from tests.odd_peers.scene import alterations_in
 from tests.scheduler.recovery.restored_worlds import restore, tell

@@ -12,10 +12,11 @@ from meshd.orbits.contacts import ContactPlan, LinkPolicy, build_plan, policy_wi
 from meshd.orbits.geometry import Geometry, LatticeGeometry, PlanGeometry
 from meshd.orbits.sky import WALKER_EPOCH, Sky, find_city, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.scenario.lattice_plan import plan_of_lattice
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 PLANES = 12
 SLOTS = 14

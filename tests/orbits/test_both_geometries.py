@@ -17,7 +17,7 @@ from meshd.daemon.handlers.power import own_supply, sunlight_at
 from meshd.orbits.contacts.coverage import region_margin
 from meshd.orbits.geometry import SURVEYED_MAX, LatticeGeometry, PlanGeometry
 from meshd.orbits.sky.regions import find_region
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.replicas import choose_replicas
 from meshd.scheduler.power.radiation import ANOMALY, ANOMALY_STRENGTH, upset_rate_factor
 from meshd.scheduler.power.spacecraft import InitialConditions, spacecraft_named

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from random import Random
 
+from meshd.base.mesh_tables import Cable
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import Action, Kill, Restart, Send, Submit
-from sim.scenario.schema import Cable, ContactWindow, NodeRules, Scenario
+from sim.scenario.schema import ContactWindow, NodeRules, Scenario
 
 DURATION_S = 40
 SENT_FROM_S = 4.0

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from meshd.scheduler.jobs.coordinator.dispatcher import PLACEMENT_BACKOFF
+from meshd.base.mesh_tables import Cable
+from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF
 from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration
 from sim.drivers.daemons import simulated_time
 from sim.drivers.heap import discrete_event
@@ -18,7 +19,7 @@ from sim.drivers.mesh import Mesh
 from sim.engine.links import DIAL_TIMEOUT_NS, HANDSHAKE_LIGHT_TIMES
 from sim.outcomes.parity import compare_outcomes
 from sim.scenario.actions import Action, Send, Submit
-from sim.scenario.schema import Cable, Scenario
+from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 from tests.parity.scenes import scene
 from tests.parity.two_drivers import both, largest_gap_ns

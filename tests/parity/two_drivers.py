@@ -8,7 +8,7 @@ from pathlib import Path
 from sim.drivers.daemons import simulated_time
 from sim.drivers.heap import discrete_event
 from sim.drivers.mesh import Mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.outcomes.outcome import Outcome
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology

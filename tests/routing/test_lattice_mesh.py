@@ -15,7 +15,8 @@ from protocols.forward import Hop, RoutedPacket, site_address
 from protocols.types import MINUTE, SECOND, NodeId, PacketId
 from sim.engine.host import Host
 from sim.scenario.actions import Submit
-from sim.world import World, WorldOptions, post_letter, submit_job
+from sim.world import World, post_letter, submit_job
+from sim.world_options import WorldOptions
 from tests.sim.lattice_worlds import RING, SHELL, best_path, lattice_and_plan, mesh
 from tests.sim.sample_worlds import WORKER
 

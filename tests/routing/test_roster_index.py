@@ -5,7 +5,8 @@ from __future__ import annotations
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.pass_reports import Correction, corrected
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 
 def test_a_plan_can_be_corrected_after_a_node_outside_the_roster_has_joined():

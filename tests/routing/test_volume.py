@@ -11,7 +11,8 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing import volume
 from meshd.routing.router import Router
 from protocols.types import MILLISECOND, SECOND, NodeId
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 LIGHT_NS = 3 * MILLISECOND
 """One-way delay of every link."""

@@ -11,7 +11,8 @@ from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
 from protocols.types import MINUTE, SECOND
 from sim.scenario.lattice_plan import plan_of_lattice
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import IDLE, WORKER
 
 SHELL = "D:1200:55:168/12/1"

@@ -7,7 +7,8 @@ from protocols.record import Body, Record, Statement, sign
 from protocols.types import HOUR
 from sim.engine.host import Host
 from sim.engine.identity import signer_of
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 DAY = 24 * HOUR
 """One day, in nanoseconds."""

@@ -6,12 +6,13 @@ from functools import cache
 
 from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for
 from meshd.orbits.sky import WALKER_EPOCH, find_city, sky_from_preset
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId
 from sim.engine.event_queue import EventQueue
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 START = 1_000 * SECOND
 LIGHT = 5 * MILLISECOND

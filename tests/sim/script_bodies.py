@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from sim.experiment import DriverName, RealTimeOptions, open_scenario, run_experiment
+from sim.drivers.daemons.real_options import RealTimeOptions
+from sim.experiment import DriverName, open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
 
 DRIVERS = ["heap", *(pytest.param(name, marks=pytest.mark.long) for name in ("full", "real"))]

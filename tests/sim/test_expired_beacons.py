@@ -10,7 +10,8 @@ from meshd.orbits.contacts import plan_from_contacts
 from protocols.gossip import Records
 from protocols.record import Beacon, Statement, sign
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 
 def test_a_beacon_that_expires_in_flight_leaves_the_rosters_idle_load() -> None:

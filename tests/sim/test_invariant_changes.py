@@ -23,7 +23,8 @@ from sim.invariants.changes import (
     WorkWatch,
     key_changes,
 )
-from sim.invariants.checker import AUDIT_EVERY, Violation
+from sim.invariants.checker import AUDIT_EVERY
+from sim.invariants.invariant import Violation
 from sim.scenario.topology import build_topology
 from sim.world import World
 from tests.sim.modes.drawn_traffic import scenario_with

@@ -16,7 +16,7 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.priority import Priority
@@ -25,7 +25,8 @@ from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.host import IDLE_WAKES_MAX, Host
 from sim.engine.identity import modelled_verifier
 from sim.engine.medium import LinkChannel, Transmission
-from sim.invariants.checker import InvariantChecker, Violation
+from sim.invariants.checker import InvariantChecker
+from sim.invariants.invariant import Violation
 from sim.invariants.packets import packets_so_far
 from sim.outcomes.outcome import PacketOutcome
 from sim.scenario.actions import Pause, Resume, Slow

@@ -11,7 +11,7 @@ from meshd.scheduler.jobs.job_ids import untagged
 from sim.drivers.heap import discrete_event
 from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.outcomes.outcome import Outcome
 from sim.scenario.driver_support import check_supported
 from sim.scenario.errors import ScenarioError

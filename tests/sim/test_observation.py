@@ -12,7 +12,8 @@ import pytest
 from protocols.errors import MeshError
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.drivers.scripts.mesh_observer import TABLES
-from sim.experiment import ExperimentMesh, ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
+from sim.experiment import ExperimentMesh
 from sim.outcomes.node_state import NodeState, ObservedLink
 from sim.outcomes.outcome import Outcome
 from sim.scenario.topology import build_topology

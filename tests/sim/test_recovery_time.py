@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from meshd.base.mesh_tables import Cable, Hardware
 from protocols.errors import MeshError
 from sim.fuzz.recovery_time import RECOVERY_S, recovery_s, with_recovery_time
 from sim.fuzz.seed_run import run_scenario, run_seed
@@ -24,7 +25,7 @@ from sim.scenario.actions import (
     Submit,
 )
 from sim.scenario.files import parse_scenario, to_toml
-from sim.scenario.schema import Cable, ContactWindow, Hardware, Liveness, NodeRules, Scenario
+from sim.scenario.schema import ContactWindow, Liveness, NodeRules, Scenario
 from tests.stored_scenarios import REGRESSIONS, StoredScenario, violation_in
 
 JOB = Submit(source="a", sink="a", shards=8, estimate_s=40.0, deadline_s=3_600.0, at="5s")

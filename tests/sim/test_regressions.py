@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from meshd.core import BlobWanted, JobCancelled, ShardFinished
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.states import JobStatus, job_specs
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.cid import cid_of
@@ -17,7 +18,8 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, NodeId
 from sim.engine.modelled_shards import HostWorkers
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Submit, Swallow
 from sim.scenario.workload import modelled_job, modelled_service_turn
-from sim.world import World, WorldOptions, submit_job
+from sim.world import World, submit_job
+from sim.world_options import WorldOptions
 from tests.sim.operator_steps import start_service
 from tests.sim.sample_worlds import START, cabled, planned, submit
 from tests.stored_scenarios import violation_in

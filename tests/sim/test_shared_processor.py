@@ -8,7 +8,8 @@ from meshd.core import BlobStored
 from protocols.cid import cid_of
 from protocols.types import MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import ShareCpu
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import cabled, submit
 
 

@@ -21,7 +21,7 @@ from sim import Simulation
 from sim.cli.trace import trace
 from sim.drivers.scripts import call_script
 from sim.experiment import ExperimentMesh, open_scenario, run_experiment
-from sim.invariants.checker import Violation
+from sim.invariants.invariant import Violation
 from sim.report.run_folder import read_record
 from sim.scenario.actions import Kill
 from sim.scenario.errors import ScenarioError

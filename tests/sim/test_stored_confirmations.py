@@ -34,7 +34,8 @@ from protocols.types import MILLISECOND, SECOND
 from sim.invariants.confirmations import CODECS, CONFIRMATIONS
 from sim.invariants.invariant import Violation
 from sim.scenario.files import parse_scenario
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.scheduler.outputs.copy_worlds import publishing
 from tests.scheduler.residents.resident_fleet import Fleet
 from tests.scheduler.standing import standing_worlds

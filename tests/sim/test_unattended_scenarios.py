@@ -10,7 +10,7 @@ import pytest
 from meshd.core.storage import KEEP_ALL, Retention
 from protocols.types import HOUR, SECOND
 from sim.drivers.heap.discrete_event import run_mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.faults.registry import SMALL_DISK, UNATTENDED_FAULTS
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.seed_run import run_seed

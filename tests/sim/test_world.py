@@ -14,7 +14,7 @@ from meshd.scheduler.jobs.states import JobStatus, Phase
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.engine.random_streams import random_stream
 from sim.scenario.workload import busiest_holder
-from sim.world import WorldOptions
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import CITIES, LIGHT, START, busy, cabled, iridium, planned, submit
 
 HERE = Path(__file__).parent

@@ -28,7 +28,7 @@ from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.tasks import task_group
 from meshd.host.workers.scratch import scratch_folder
-from meshd.scheduler.jobs.holder.shard_runner import RunState
+from meshd.scheduler.jobs.holder.held_shard import RunState
 from protocols.errors import MeshError
 from protocols.jobspec import PIPE_VARIABLE
 from protocols.stream import Target

@@ -35,7 +35,7 @@ from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of
 from meshd.scheduler.placement.eligibility import FailedNodes
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.zones.scout import Scout
 from protocols.errors import MeshError

@@ -27,7 +27,7 @@ from meshd.daemon.pass_log import PassLog
 from meshd.daemon.sky_health import expiring_orbits
 from meshd.host.adapters.libp2p.links import Libp2pLinks
 from meshd.host.adapters.store import Store
-from meshd.scheduler.jobs.holder.shard_runner import RunState
+from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import SECOND

@@ -37,11 +37,11 @@ from meshd.daemon.security import trust_status
 from meshd.daemon.sky_health import nodes_behind
 from meshd.host.adapters.libp2p.links import LinkInfo
 from meshd.host.backup.home_files import RESTORED
-from meshd.network.forwarding.neighbours import Neighbour
+from meshd.network.forwarding.handshake import Neighbour
 from meshd.node.requests.job_admission import drained_nodes
 from meshd.orbits.sky.staleness import describe_stale_elements
 from meshd.orbits.sky.timescale import format_time
-from meshd.scheduler.jobs.holder.shard_runner import RunState
+from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError

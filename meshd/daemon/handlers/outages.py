@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from meshd.base.units import parse_duration
 from meshd.core.operator_requests import (
     CancelOutages,
     OutagesRevised,
@@ -19,7 +20,7 @@ from meshd.daemon.api.schema.outages import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.node.requests.outages import outage_id, pending_outages
-from meshd.orbits.sky.timescale import format_time, parse_duration, parse_time
+from meshd.orbits.sky.timescale import format_time, parse_time
 from protocols.errors import NotFound
 from protocols.outage import OUTAGE_HORIZON_NS, PlannedOutage
 from protocols.types import SECOND, Instant, NodeId

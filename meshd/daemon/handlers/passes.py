@@ -7,11 +7,12 @@ from collections.abc import Sequence
 from statistics import median
 from typing import Literal
 
+from meshd.base.units import parse_duration
 from meshd.daemon.api.schema.passes import PassesRequest, PassRow, PassSummary, RecentPasses
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.pass_log import PassView
 from meshd.daemon.pass_watch import PassWatch
-from meshd.orbits.sky.timescale import format_time, parse_duration
+from meshd.orbits.sky.timescale import format_time
 from protocols.errors import NotFound
 from protocols.types import SECOND, Duration
 

@@ -34,7 +34,7 @@ from meshd.queries.scene.schema import (
     SceneState,
     SceneUpdate,
 )
-from meshd.scheduler.jobs.holder.shard_runner import RunState
+from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 

@@ -6,13 +6,13 @@ from functools import reduce
 
 import trio
 
-from meshd.base.units import is_duration
+from meshd.base.units import is_duration, parse_duration
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.access.owners import Owners
 from meshd.daemon.api.schema.usage import JobUsage, UsageReport, UsageRequest, UsageTotals
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.power import J_PER_WH
-from meshd.orbits.sky.timescale import format_time, parse_duration, parse_time
+from meshd.orbits.sky.timescale import format_time, parse_time
 from meshd.scheduler.jobs.ledger import (
     LEDGER_ENTRIES_MAX,
     LedgerEntry,

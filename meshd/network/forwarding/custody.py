@@ -18,8 +18,7 @@ from meshd.base.waits import Pace
 from meshd.cluster.directory import Directory
 from meshd.core import Persist
 from meshd.core.rows import RowKind, RowPolicy
-from meshd.network.forwarding.fair_queue import FairQueue, Flow
-from meshd.network.forwarding.fair_queue import Key as Key
+from meshd.network.forwarding.fair_queue import FairQueue, Flow, Key
 from meshd.network.forwarding.lanes import Lane, LinkLanes, frame_bytes
 from protocols.forward import Packet
 from protocols.priority import Priority

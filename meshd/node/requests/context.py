@@ -17,7 +17,7 @@ from meshd.network.gossip.gossip import Gossip
 from meshd.network.letters.letters import Letters
 from meshd.network.membership.membership import Membership
 from meshd.routing.router import Router
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.outputs.predecessors import Predecessors
 from meshd.scheduler.jobs.outputs.publications import Publications
 from meshd.scheduler.jobs.scheduler import Scheduler

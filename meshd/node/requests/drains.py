@@ -11,7 +11,7 @@ from meshd.core.operator_requests import (
 )
 from meshd.node.requests.context import AskedNode, RequestContext
 from meshd.node.requests.procedure import Procedure, WaitUntil
-from meshd.scheduler.jobs.holder.shard_runner import RunState
+from meshd.scheduler.jobs.holder.held_shard import RunState
 from protocols.types import SECOND
 
 DRAIN_S = 10.0

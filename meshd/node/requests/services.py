@@ -31,8 +31,9 @@ from meshd.node.requests.service_search import (
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.quorum_forecast import quorum_warnings
 from meshd.scheduler.services.replies import describe_end
+from meshd.scheduler.services.service import REQUESTS_MAX, Service
 from meshd.scheduler.services.status import status_of
-from meshd.scheduler.services.unguarded import REQUESTS_MAX, SERVICES_MAX, Service
+from meshd.scheduler.services.unguarded import SERVICES_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
 from protocols.service import UNGUARDED_MARK, ServiceStatus, interval_fault

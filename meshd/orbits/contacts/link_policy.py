@@ -17,11 +17,10 @@ import msgspec
 
 from meshd.base.intake.functions import UserFunction, is_function_name
 from meshd.base.names import did_you_mean
-from meshd.base.units import rate_as_number, rate_key_unit
+from meshd.base.units import parse_duration, rate_as_number, rate_key_unit
 from meshd.orbits.contacts.intervals import REACQUISITION_NS
 from meshd.orbits.sky.rules import SKY_RULES
 from meshd.orbits.sky.sky import Sky
-from meshd.orbits.sky.timescale import parse_duration
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 

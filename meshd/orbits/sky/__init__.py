@@ -6,6 +6,7 @@ files or from a preset name, `propagate.py` has the SGP4 propagator, and `format
 parsers.
 """
 
+from meshd.base.units import parse_duration
 from meshd.orbits.sky.cities import CITIES, find_city
 from meshd.orbits.sky.elements import Catalog, Elements, RejectedEntry, check_elements
 from meshd.orbits.sky.formats.constellation_code import code_of, parse_code
@@ -16,14 +17,7 @@ from meshd.orbits.sky.propagate import PropagationFailure, Sgp4
 from meshd.orbits.sky.secular import CircularJ2
 from meshd.orbits.sky.sky import Kind, Sky, sky_from_catalog, sky_from_preset, sky_from_shells
 from meshd.orbits.sky.stations import GroundStation, great_circle_km
-from meshd.orbits.sky.timescale import (
-    format_time,
-    from_julian_date,
-    gmst,
-    julian_date,
-    parse_duration,
-    parse_time,
-)
+from meshd.orbits.sky.timescale import format_time, from_julian_date, gmst, julian_date, parse_time
 from meshd.orbits.sky.walker import WALKER_EPOCH, Shell
 
 __all__ = [

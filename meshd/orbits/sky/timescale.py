@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from meshd.base.intake.zones import utc_offset
-from meshd.base.units import parse_duration as parse_duration
+from meshd.base.units import parse_duration
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant
 

@@ -6,7 +6,8 @@ import re
 
 from meshd.base.intake.dates import LOCAL_DATE, unix_instant
 from meshd.base.intake.zones import rules_of, utc_offset
-from meshd.orbits.sky.timescale import parse_duration, parse_time
+from meshd.base.units import parse_duration
+from meshd.orbits.sky.timescale import parse_time
 from protocols.errors import InputError
 from protocols.types import SECOND, Duration, Instant
 

@@ -72,7 +72,9 @@ from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT, JobReplicator
-from meshd.scheduler.jobs.holder.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.holder.stealing import WorkStealing
 from meshd.scheduler.jobs.identity import (
     JOB_EXISTS,

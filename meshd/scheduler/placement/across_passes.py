@@ -15,7 +15,7 @@ from meshd.cluster.tolerances import PLACEMENT
 from meshd.scheduler.placement.candidates import NEVER_NS, CandidateTable, Floats, Longs
 from meshd.scheduler.placement.earliest_finish import EarliestFinish
 from meshd.scheduler.placement.forecast import Booking
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.request import Lot
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.types import SECOND, Duration, NodeId

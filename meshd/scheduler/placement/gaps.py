@@ -7,10 +7,10 @@ from dataclasses import replace
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS, PLACEMENT, PROMPT
 from meshd.core import PayloadOffered
-from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.routing.route_rates import THIN_BPS, RouteRates
 from meshd.routing.router import Router
 from meshd.scheduler.placement.messenger import JOB_PORT
+from protocols.blob import BLOB_PORT
 from protocols.files import FILE_PORT
 from protocols.types import SECOND, Instant, NodeId
 

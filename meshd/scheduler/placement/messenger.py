@@ -8,9 +8,8 @@ from typing import Generic, TypeVar
 import protocols
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import Effect, PayloadOffered, ReadBlob
-from meshd.network.blobs.disk_effects import BLOB_PORT
 from meshd.network.blobs.push_batches import pack
-from protocols.blob import Chunk, ChunkBatch
+from protocols.blob import BLOB_PORT, Chunk, ChunkBatch
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.codecs import Codec
 from protocols.forward import PacketIds

@@ -34,8 +34,7 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.horizon import LoadHorizon
 from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS
 from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS, LoadReports
-from meshd.scheduler.placement.queue_room import OWED_ROOM, REFILL_MIN, ranked
-from meshd.scheduler.placement.queue_room import QUEUE_MAX as QUEUE_MAX
+from meshd.scheduler.placement.queue_room import OWED_ROOM, QUEUE_MAX, REFILL_MIN, ranked
 from meshd.scheduler.placement.reported_load import KnownCondition, NodeLoad
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest

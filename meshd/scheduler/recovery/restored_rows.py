@@ -37,7 +37,7 @@ from meshd.scheduler.jobs.states import (
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY, HardState, hard_states
 from meshd.scheduler.services.guarded.record import row_key, stored_records
-from meshd.scheduler.services.unguarded import SERVICE_ROW
+from meshd.scheduler.services.service import SERVICE_ROW
 from protocols.appended import shortened
 from protocols.types import MILLISECOND, Instant, JobId, NodeId
 

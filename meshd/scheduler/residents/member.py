@@ -40,7 +40,7 @@ from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
 from meshd.scheduler.jobs.coordinator.offers import options_of
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.job_keys import key_fault

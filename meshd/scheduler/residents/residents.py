@@ -16,7 +16,7 @@ from meshd.core.residents import ResidentView, StartResident
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.residents.history import VersionHistory
 from meshd.scheduler.residents.member import ResidentMember
 from meshd.scheduler.residents.origin import ResidentOrigin

@@ -35,18 +35,17 @@ from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.identity import service_of
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import job_specs
-from meshd.scheduler.services.service import REQUESTS_MAX as REQUESTS_MAX
-from meshd.scheduler.services.service import SERVICE_ROW as SERVICE_ROW
 from meshd.scheduler.services.service import (
+    REQUESTS_MAX,
+    SERVICE_ROW,
     LocalOutcome,
     ProgramUpdate,
+    Service,
+    ServiceRow,
     check_request,
 )
-from meshd.scheduler.services.service import Service as Service
-from meshd.scheduler.services.service import ServiceRow as ServiceRow
 from meshd.scheduler.services.trials import TurnFailure
-from meshd.scheduler.services.turn_driver import LOOK_AGAIN_NS as LOOK_AGAIN_NS
-from meshd.scheduler.services.turn_driver import TurnDriver
+from meshd.scheduler.services.turn_driver import LOOK_AGAIN_NS, TurnDriver
 from protocols.appended import shortened
 from protocols.errors import MeshError
 from protocols.types import Instant

@@ -99,7 +99,8 @@ from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
 from sim.scenario.script_actions import may_do
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of, with_truth
 from sim.scenario.workload import busiest_holder
-from sim.world import World, WorldOptions, post_letter
+from sim.world import World, post_letter
+from sim.world_options import WorldOptions
 
 if TYPE_CHECKING:
     from sim.drivers.heap.application_users import ApplicationUsers

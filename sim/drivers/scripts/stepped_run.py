@@ -24,7 +24,7 @@ from sim.drivers.scripts.scenario_runner import ScenarioRunner, TimeCallback
 from sim.drivers.scripts.stepping import Stepper, check_outside_program
 from sim.engine.identity import forget_signatures
 from sim.engine.random_streams import random_stream
-from sim.invariants.checker import Violation
+from sim.invariants.invariant import Violation
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import Action, ApplicationAction
 from sim.scenario.errors import ScenarioError, Unsupported

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import TypeAlias, get_args
 
+from meshd.base.mesh_tables import MemorySize as MemorySize
+from meshd.base.mesh_tables import NodeSelector as NodeSelector
+from meshd.base.mesh_tables import Positive as Positive
 from sim.scenario.actions.base import FIXED_NODES_MAX as FIXED_NODES_MAX
 from sim.scenario.actions.base import Arrivals as Arrivals
 from sim.scenario.actions.base import LetterSize as LetterSize
-from sim.scenario.actions.base import MemorySize as MemorySize
-from sim.scenario.actions.base import NodeSelector as NodeSelector
 from sim.scenario.actions.base import PayloadSize as PayloadSize
-from sim.scenario.actions.base import Positive as Positive
 from sim.scenario.actions.base import RegionalAction
 from sim.scenario.actions.faults import (
     Announce,

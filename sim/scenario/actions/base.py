@@ -7,11 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import Label as Label
-from meshd.base.mesh_tables import Labels as Labels
-from meshd.base.mesh_tables import MemorySize as MemorySize
-from meshd.base.mesh_tables import NodeSelector as NodeSelector
-from meshd.base.mesh_tables import Positive as Positive
+from meshd.base.mesh_tables import Label, Labels, NodeSelector
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     FILE_BYTES_MAX,

@@ -7,14 +7,8 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import LinkRate
-from sim.scenario.actions.base import (
-    Fraction,
-    NodeAction,
-    Positive,
-    TemporaryNodeAction,
-    TimedAction,
-)
+from meshd.base.mesh_tables import LinkRate, Positive
+from sim.scenario.actions.base import Fraction, NodeAction, TemporaryNodeAction, TimedAction
 
 
 class Kill(TemporaryNodeAction, frozen=True, kw_only=True, tag="kill"):

@@ -7,8 +7,9 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from meshd.base.mesh_tables import NodeSelector
 from protocols.jobspec import SCRATCH_MB
-from sim.scenario.actions.base import BlobSize, NodeSelector, TimedAction
+from sim.scenario.actions.base import BlobSize, TimedAction
 
 
 class _ResidentAction(TimedAction, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from meshd.base.mesh_tables import Label, MemorySize, NodeSelector, Positive
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     DEADLINE_S_MAX,
@@ -18,13 +19,9 @@ from sim.scenario.actions.base import (
     Arrivals,
     BlobSize,
     FileSize,
-    Label,
     LetterSize,
-    MemorySize,
-    NodeSelector,
     PayloadSize,
     PlacedAction,
-    Positive,
     RandomDataSize,
     RegionalAction,
     TimedAction,

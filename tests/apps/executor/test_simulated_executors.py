@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.invariants.executors import ExecutorLog
 from sim.scenario.actions import MapCalls
 from sim.scenario.schema import ContactWindow, Scenario

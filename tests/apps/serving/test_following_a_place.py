@@ -19,7 +19,7 @@ from meshd.orbits.sky.stations import ground_points_deg
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.scenario.actions import Action, Infer, Kill, Serve, ServeModel
 from sim.scenario.schema import LinkRules, Scenario
 from sim.scenario.topology import Topology, build_topology

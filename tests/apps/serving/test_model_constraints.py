@@ -12,6 +12,7 @@ import pytest
 from meshd.apps.serving import replicas
 from meshd.apps.serving.models.package import package_onnx
 from meshd.apps.serving.schema import ServeRequest
+from meshd.base.mesh_tables import Cable
 from meshd.daemon.daemon import Daemon
 from meshd.examples import DIGITS
 from meshd.host.config import Config
@@ -19,10 +20,10 @@ from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.drivers.heap import application_users
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import Action, Infer, ServeModel
-from sim.scenario.schema import Cable, LinkRules, NodeRules, Scenario
+from sim.scenario.schema import LinkRules, NodeRules, Scenario
 from sim.scenario.topology import build_topology
 from tests.apps.serving.serving_daemons import serve, star
 from tests.daemon.conftest import until

@@ -11,12 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.apps.serving import controller_groups
+from meshd.base.mesh_tables import Cable
 from meshd.core import RetiredSite, RetirementsChanged
 from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.serve import ControlState
 from protocols.types import SECOND
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.outcomes.metrics import compute_metrics
 from sim.outcomes.outcome import Outcome
 from sim.scenario.actions import (
@@ -33,7 +34,7 @@ from sim.scenario.actions import (
     ServeModel,
     StopModel,
 )
-from sim.scenario.schema import Cable, ContactWindow, NodeRules, Scenario
+from sim.scenario.schema import ContactWindow, NodeRules, Scenario
 from sim.scenario.topology import build_topology
 
 pytestmark = pytest.mark.long

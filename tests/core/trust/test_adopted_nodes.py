@@ -16,7 +16,8 @@ from protocols.record import sign
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.identity import modelled_signer
 from sim.scenario.actions import Submit
-from sim.world import World, WorldOptions, post_letter, submit_job
+from sim.world import World, post_letter, submit_job
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import START, WORKER
 
 FLEET = "abcd"

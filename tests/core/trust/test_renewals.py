@@ -21,7 +21,8 @@ from protocols.renewal import RENEWAL_PORT, Renewal
 from protocols.types import HOUR, MINUTE, SECOND, Duration
 from sim.engine.identity import CertificateAuthorities, modelled_signer
 from sim.invariants.invariant import Violation
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.network.sky.sky_worlds import revoke
 from tests.scheduler.standing import standing_worlds
 from tests.scheduler.standing.standing_worlds import GROUND, SATELLITE, until

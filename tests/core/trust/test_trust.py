@@ -43,7 +43,7 @@ from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
 from meshd.network.gossip.scope import GossipScope
 from meshd.orbits.sky.element_schedule import TICK_NS, orbit_of
 from meshd.orbits.sky.elements import Elements
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.certificate import ELEMENTS, Certificate, Revocations, SignedCertificate
 from protocols.errors import ProtocolError
 from protocols.gossip import Records

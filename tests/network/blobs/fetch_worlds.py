@@ -9,7 +9,8 @@ import numpy as np
 from meshd.core import BlobWanted
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 MEGABYTE = 10**6
 """Number of bytes that a link carries in one second by default."""

@@ -18,7 +18,8 @@ from protocols.transfer_budget import TRANSFER_MEMORY_MB
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Duration
 from sim.engine.host import Host
 from sim.engine.repeated_bytes import RepeatedBytes
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.network.blobs.piece_fetches import T0
 
 OPTIONS = WorldOptions(roster="all", transfer_memory_mb=TRANSFER_MEMORY_MB)

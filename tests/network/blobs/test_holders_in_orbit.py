@@ -14,7 +14,8 @@ from meshd.orbits.contacts import plan_from_contacts
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid
 from sim.invariants.leftovers import owner_counts
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 MEGABYTE = 10**6
 """Number of bytes that a ground link carries in one second."""

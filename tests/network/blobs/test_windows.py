@@ -24,7 +24,8 @@ from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, PacketId
 from sim.engine.repeated_bytes import UnhashedBytes
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.bench.laser_chains import laser_share
 from tests.network.blobs.piece_fetches import CID, SOURCE
 

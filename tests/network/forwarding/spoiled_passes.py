@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import HOUR, MILLISECOND, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 
 def world_with(predicted, true, *, seed=1, cables=(), **options) -> World:

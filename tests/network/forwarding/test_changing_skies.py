@@ -19,7 +19,8 @@ from protocols.cid import cid_of
 from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import Submit
-from sim.world import World, WorldOptions, submit_job
+from sim.world import World, submit_job
+from sim.world_options import WorldOptions
 from tests.network.forwarding.spoiled_passes import is_linked, verdict
 from tests.network.sky.sky_worlds import publish, stored
 

@@ -8,7 +8,8 @@ from protocols.types import MILLISECOND, SECOND, Duration
 from sim.experiment import open_scenario, run_experiment
 from sim.invariants.encryption import plain_text_of
 from sim.outcomes.parity import compare_outcomes
-from sim.world import World, WorldOptions, post_letter
+from sim.world import World, post_letter
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import cabled, planned
 
 

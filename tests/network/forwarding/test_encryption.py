@@ -26,7 +26,8 @@ from protocols.forward import Packet, site_address
 from protocols.priority import Priority
 from protocols.types import MINUTE, SECOND, NodeId
 from sim.engine.host import Host
-from sim.world import World, WorldOptions, post_letter
+from sim.world import World, post_letter
+from sim.world_options import WorldOptions
 from tests.sim.lattice_worlds import RING, lattice_and_plan
 from tests.sim.sample_worlds import START, WORKER, planned
 

@@ -9,7 +9,8 @@ from meshd.network.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.network.forwarding.rate_probes import THIN_RATES_MAX, RateProbe, RateProbes
 from protocols.link import Hello
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.network.blobs.fetch_worlds import arrival, fetch
 from tests.network.sky.sky_worlds import count_blob_bytes
 

@@ -21,7 +21,7 @@ from protocols.cid import cid_of
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.drivers.mesh import Mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.scenario.topology import build_topology
 from sim.world import World
 from tests.network.blobs.fetch_worlds import arrival, fetch, world_of

@@ -28,7 +28,8 @@ from protocols.transfer_budget import TRANSFER_MEMORY_MB_MAX, TransferBudget, bu
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, LinkId, PacketId
 from sim.engine.medium import Impairment
 from sim.engine.repeated_bytes import UnhashedBytes
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.network.forwarding.forwarder_harness import (
     LINE,
     T0,

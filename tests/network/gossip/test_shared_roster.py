@@ -14,7 +14,8 @@ from meshd.orbits.contacts.plan import plan_with_rows
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.gossip import Digest, Records, Span
 from protocols.types import MICROSECOND, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import IDLE, WORKER, add_sites, iridium, iridium_plan, submit
 
 pytestmark = pytest.mark.long

@@ -5,7 +5,7 @@ from __future__ import annotations
 from protocols.types import SECOND
 from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Cut, Revoke
-from sim.world import WorldOptions
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import cabled
 
 

@@ -29,7 +29,8 @@ from protocols.sky import VERSION_BYTES_MAX, ListedVersion, SkyManifest
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.engine.identity import modelled_signer
 from sim.invariants.leftovers import owner_counts
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.network.sky.sky_worlds import numbers, publish, revoke, signed, stored
 from tests.orbits.sky.sample_versions import OSLO, orbit
 from tests.sim.operator_statements import operator_says

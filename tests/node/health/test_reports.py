@@ -27,7 +27,8 @@ from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Duration
 from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Revoke
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.node.health.reported_problems import find, shown
 from tests.scheduler.standing import standing_orders, standing_worlds
 from tests.sim.sample_worlds import IDLE, LIGHT, WORKER, add_sites

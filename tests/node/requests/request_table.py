@@ -24,7 +24,7 @@ from meshd.daemon.api.socket_path import find_socket
 from meshd.daemon.context import DaemonContext
 from meshd.host.config import Config
 from meshd.node.node import Node
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.types import MINUTE, NodeId
 from sim.engine.requests import Answer, ClientRequest, RequestWatcher
 from sim.world import World

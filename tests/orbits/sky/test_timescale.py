@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from meshd.base.units import parse_duration
 from meshd.orbits.sky.timescale import (
     DAY,
     format_time,
@@ -16,7 +17,6 @@ from meshd.orbits.sky.timescale import (
     gmst,
     gmst_rad,
     julian_date,
-    parse_duration,
     parse_time,
 )
 from protocols.errors import InputError

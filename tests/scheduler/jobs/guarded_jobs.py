@@ -12,7 +12,8 @@ from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MILLISECOND, SECOND, JobId
 from sim.outcomes.recorder import JobLog
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 
 def full_mesh(names="abc", **options):

@@ -7,9 +7,10 @@ from dataclasses import replace
 import numpy as np
 
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.types import HOUR, MILLISECOND, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 PERIOD_S = 600
 PASS_S = 60

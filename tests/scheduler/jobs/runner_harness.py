@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import protocols
 from meshd.core import Effect, PayloadOffered, RunShard, ShardFinished
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from protocols.cid import cid_of
 from protocols.job import Input, JobMessage, Offer
 from protocols.jobspec import Limits

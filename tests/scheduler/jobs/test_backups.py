@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.states import JobStatus, Phase
 from meshd.scheduler.placement.speeds import FADE_NS, NodeSpeeds

@@ -9,10 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 import protocols
+from meshd.base.mesh_tables import Cable
 from meshd.core import BlobWanted, PayloadArrived, StopShard
 from meshd.scheduler.jobs.coordinator import offers
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.shard_reports import ACCEPT_DELAY_NS
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.messenger import JOB_PORT
@@ -20,9 +22,9 @@ from protocols.job import Accept, Finished, JobMessage, Leased, Offer, Release, 
 from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import MILLISECOND
 from sim.drivers.heap import discrete_event
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.scenario.actions import Kill, Submit
-from sim.scenario.schema import Cable, Scenario
+from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 from tests.node.machines import lone_context, new_runner
 from tests.scheduler.jobs.runner_harness import (

@@ -10,11 +10,12 @@ from meshd.core import BootstrapAddressChanged, DrainChanged, Draining
 from meshd.network.forwarding import bootstrap
 from meshd.network.forwarding.planned_gaps import JOINED_ROW
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.power.spacecraft import spacecraft_named
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from protocols.types import SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.lattice_worlds import SHELL, lattice_and_plan
 from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER, cabled, submit
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.orbits.sunlight import SimulatedSun
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.bidder import REPORTED_WAIT_MAX_NS
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.bounds import DECLARED_SPEED_MIN, WORK_NS_MAX

@@ -11,7 +11,7 @@ import pytest
 from msgspec import UNSET
 
 from meshd.core import JobCancelled, JobSubmitted, RunShard
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus, WaitReason
 from meshd.scheduler.placement.fair_share import HALF_LIFE_NS, USERS_MAX, FairShare
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
@@ -19,7 +19,8 @@ from protocols.job import Bid
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, JobId
 from sim.outcomes.recorder import JobLog
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 
 class Cluster:

@@ -13,11 +13,12 @@ from meshd.daemon.handlers.job_passes import PassOutlook
 from meshd.daemon.handlers.job_placement import JobPlanner
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.held_shard import LOG_DROPPED, WITHHELD_MAX
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import HOUR, MILLISECOND, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.scheduler.jobs.passing_fleets import PASS_S, RATE_BYTES, ended_s, fleet, steps
 
 

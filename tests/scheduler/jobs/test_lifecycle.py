@@ -13,7 +13,7 @@ from meshd.core import JobCancelled, RunShard
 from meshd.routing.availability import PATIENCE, AwaitedRole
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import TRANSITIONS, JobEvent, JobState
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.states import JobRow, JobStatus, ShardRow
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId, NodeId

@@ -11,7 +11,8 @@ from meshd.scheduler.jobs.coordinator import lease_grants
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.scenario.actions.faults import Pause, Resume
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.scheduler.jobs.ring_worlds import ring
 
 pytestmark = pytest.mark.long

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from meshd.scheduler.jobs.coordinator import splitter
 from meshd.scheduler.jobs.coordinator.leases import Leases
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.replicated_rows import warning_row
 from meshd.scheduler.jobs.states import FILES_UNPASSED
 from protocols.cid import cid_of

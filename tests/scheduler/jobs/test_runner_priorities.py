@@ -16,8 +16,9 @@ from meshd.core import (
     ShardFinished,
     StopShard,
 )
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
+from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from protocols.job import (
     DISPLACED,
     PREEMPTED,

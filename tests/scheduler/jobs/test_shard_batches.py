@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from meshd.base.mesh_tables import Cable
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.receipt import BATCH_SHARDS_MAX
 from sim.drivers.heap import discrete_event
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.scenario.actions import Kill, Submit
-from sim.scenario.schema import Cable, Scenario
+from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 
 pytestmark = pytest.mark.long

@@ -18,9 +18,9 @@ from meshd.core import (
     StopShard,
 )
 from meshd.scheduler.jobs.holder import admission as limits
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.bidder import NO_WORK
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from protocols.job import (
     Accept,
     Decline,

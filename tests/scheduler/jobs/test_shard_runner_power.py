@@ -8,7 +8,8 @@ from msgspec.structs import replace
 import protocols
 from meshd.core import Effect, PayloadOffered, RunShard, ShardFinished, StopShard
 from meshd.orbits.sunlight import SimulatedSun
-from meshd.scheduler.jobs.holder.shard_runner import ShardRunner, WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.power.solar_supply import AMPLE_POWER, SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.job import Accept, Decline, JobMessage, Offer

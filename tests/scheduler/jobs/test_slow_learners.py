@@ -11,7 +11,8 @@ from meshd.scheduler.replication import copy_progress, reconfiguration
 from meshd.scheduler.replication.reconfiguration import LOOK_NS
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 pytestmark = pytest.mark.long
 

@@ -7,7 +7,7 @@ import pytest
 
 from meshd.cli.job_stdin import STDIN_NAME
 from meshd.core import JobSubmitted
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.jobs.states import JobRow
 from protocols.jobspec import JobSpec, ShardSpec

@@ -28,7 +28,8 @@ from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, Cid, JobId
 from sim.invariants.leftovers import owner_counts
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.scheduler.jobs.ring_worlds import ring, status
 
 INPUT = bytes(range(256)) * (PUSHED_BYTES_MAX // 128)

@@ -4,12 +4,13 @@ from msgspec.structs import replace
 
 from meshd.base.intake.functions import UserFunction
 from meshd.orbits.sky import WALKER_EPOCH
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.cid import cid_of
 from protocols.types import MILLISECOND, SECOND
 from sim.scenario.actions import Submit
 from sim.scenario.workload import job_files, modelled_job
-from sim.world import World, WorldOptions, submit_job
+from sim.world import World, submit_job
+from sim.world_options import WorldOptions
 
 
 def rule(source):

@@ -16,7 +16,7 @@ from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.route_rates import RouteRates
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement import replicas
 from meshd.scheduler.placement.constraints import plane_of
 from meshd.scheduler.placement.node_loads import LoadTable

@@ -13,7 +13,7 @@ import pytest
 
 from meshd.core import DrainChanged, PlanLoaded, ReplicaLoadChanged
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from protocols.cid import cid_of
 from protocols.record import Beacon, Statement
@@ -22,7 +22,8 @@ from sim.drivers.heap.discrete_event import build_world
 from sim.scenario.actions import Skew, Submit
 from sim.scenario.topology import build_topology
 from sim.scenario.workload import job_files, modelled_job
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.modes.drawn_traffic import scenario_with
 
 DAWN = 36 * MINUTE

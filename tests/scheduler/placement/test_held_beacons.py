@@ -9,14 +9,15 @@ import pytest
 
 from meshd.core import Publish
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.load_beacon import BeaconPublisher
 from protocols.cid import cid_of
 from protocols.record import Beacon
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.scenario.actions import Skew, Submit
 from sim.scenario.workload import job_files, modelled_job
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 EITHER_ROSTER = pytest.mark.parametrize("roster", ["neighbours", "all"])
 IDLE = Beacon(1, 0, 0, 0, 1.0, ("onnx",))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.daemon.standing_transfers import RouteLink, links_of, transfer_along
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND

@@ -8,12 +8,13 @@ import numpy as np
 import pytest
 
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.cid import cid_of
 from protocols.features import IMAGE, NODE_FEATURES, OLDEST_PEER
 from protocols.jobspec import Image, JobSpec, PlacementSpec, PlatformImage, ShardSpec, StageSpec
 from protocols.types import HOUR, MILLISECOND, SECOND, JobId
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.scheduler.jobs.failing_sweeps import ended
 from tests.scheduler.jobs.passing_fleets import RATE_BYTES, steps
 

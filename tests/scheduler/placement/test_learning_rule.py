@@ -8,13 +8,14 @@ from typer.testing import CliRunner
 from meshd.base.intake.functions import UserFunction, functions_in
 from meshd.orbits.sky import WALKER_EPOCH
 from meshd.orbits.sunlight import SunlightProfile
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.own_rule import PlacementNode, check_placement
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 from sim.cli import app
 from sim.scenario.actions import Submit
-from sim.world import World, WorldOptions, submit_job
+from sim.world import World, submit_job
+from sim.world_options import WorldOptions
 
 IN_TURN = """
 class Rule:

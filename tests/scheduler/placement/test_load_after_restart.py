@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.core import Draining
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World
 from tests.sim.sample_worlds import add_sites

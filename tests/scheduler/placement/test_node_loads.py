@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from meshd.core import Publish
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.candidates import Candidate
 from protocols.errors import ProtocolError
 from protocols.record import Beacon, Record, Statement, read

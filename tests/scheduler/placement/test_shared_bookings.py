@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.estimates import OVERRUN_MAX, RuntimeEstimates
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.shared_bookings import BOOKINGS_GAP_NS, SharedBookings
@@ -20,7 +20,8 @@ from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.record import BookedRun, Bookings
 from protocols.tag import tag_of
 from protocols.types import HOUR, MILLISECOND, SECOND, NodeId
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 ME = NodeId("me")
 OTHER = NodeId("other")

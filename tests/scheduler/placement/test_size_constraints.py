@@ -11,10 +11,10 @@ from meshd.cluster.cluster import Cluster
 from meshd.core import StatementAccepted
 from meshd.node.node import NodeConfig
 from meshd.routing.plan_router import PlanRouter
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from protocols.features import NODE_FEATURES, NodeMemory, memory_in
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import NodeId

@@ -7,11 +7,12 @@ from dataclasses import replace
 import numpy as np
 
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.features import NODE_FEATURES, OLDEST_PEER
 from protocols.jobspec import StageSpec
 from protocols.types import HOUR, MILLISECOND, SECOND
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 UPLINK_BYTES = 200_000
 """Number of bytes that the ground link carries in a second. A laser carries 1,000 times as many."""

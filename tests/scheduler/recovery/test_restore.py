@@ -10,13 +10,14 @@ from pathlib import Path
 import pytest
 
 import meshd
+from meshd.base.mesh_tables import Cable
 from meshd.core.rows import RowPolicy, prefix_of
 from meshd.node.restore import declare_restored
 from meshd.node.stored_rows import row_kinds
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.recovery import answers
 from sim.drivers.heap import discrete_event
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.fuzz.generator import generate_scenario
 from sim.fuzz.restores import DECLARED_RESTORE, RESTORES_FIRST_SEED
 from sim.invariants.leftovers import owner_counts
@@ -30,7 +31,7 @@ from sim.scenario.actions import (
     Serve,
     Submit,
 )
-from sim.scenario.schema import Cable, Liveness, Scenario
+from sim.scenario.schema import Liveness, Scenario
 from sim.scenario.topology import build_topology
 
 BACKUP = Backup(nodes="a", at="5s")

@@ -11,12 +11,13 @@ from msgspec import msgpack
 from meshd.core import RequestAnswered, RequestMade
 from meshd.core.answers import RequestRefusal
 from meshd.core.residents import ResidentNodeView, StartResident
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.residents.copy_rows import CopyRow
 from protocols.jobspec import File, JobSpec, Limits, ResidentSpec, ShardSpec
 from protocols.types import SECOND
 from sim.engine.modelled_residents import ResidentBehaviour, resident_command
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import LIGHT
 
 COMMANDS = WorkPolicy(slots=1, kinds=("command",))

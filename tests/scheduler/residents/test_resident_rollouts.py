@@ -31,7 +31,8 @@ from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.resident import LOG_CHARS_MAX, RESIDENT_PORT
 from protocols.types import HOUR, SECOND, NodeId
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.odd_peers.alterations import plain
 from tests.odd_peers.scene import alterations_in
 from tests.scheduler.residents.resident_fleet import COMMANDS, Fleet, running

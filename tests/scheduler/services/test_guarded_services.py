@@ -13,7 +13,7 @@ from meshd.node.stored_rows import check_rows
 from meshd.orbits.contacts import build_plan, policy_with
 from meshd.orbits.sky import GroundStation, find_city, parse_time, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.replication.reconfiguration import best_members
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.services.caller import POLL_BACKOFF
@@ -30,7 +30,8 @@ from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.service import NEVER_S
 from protocols.types import HOUR, SECOND
 from sim.lazy_world import LazyWorld
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.scheduler.jobs.guarded_jobs import full_mesh
 from tests.scheduler.services.service_groups import groups, leader, pause_s, serve, turn, wanted
 from tests.sim.sample_worlds import add_sites

@@ -23,17 +23,14 @@ from meshd.core import (
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_with
 from meshd.orbits.contacts.coverage import coverage_of
 from meshd.orbits.sky import find_city, parse_time, sky_from_preset
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
-from meshd.scheduler.services.unguarded import (
-    REQUESTS_MAX,
-    SERVICES_KEPT_MAX,
-    SERVICES_MAX,
-    Service,
-)
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.services.service import REQUESTS_MAX, Service
+from meshd.scheduler.services.unguarded import SERVICES_KEPT_MAX, SERVICES_MAX
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.outage import PlannedOutage
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.operator_steps import announce_outage
 from tests.sim.sample_worlds import add_sites
 

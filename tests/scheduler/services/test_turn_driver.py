@@ -14,7 +14,7 @@ from meshd.core import (
     ServiceWanted,
     ShardFinished,
 )
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.services.batch_size import TAKEN_MAX
 from meshd.scheduler.services.service import LOGGED_TURNS_MAX
 from meshd.scheduler.services.status import describe_failure, status_of

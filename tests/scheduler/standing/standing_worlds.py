@@ -16,14 +16,15 @@ from meshd.core import (
 )
 from meshd.core.storage import KEEP_ALL, Retention
 from meshd.orbits.contacts import plan_from_contacts
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.standing import tasks
 from meshd.scheduler.standing.origin_rows import CollectedResult, StandingJob
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.engine.modelled_shards import HostWorkers
 from sim.invariants.leftovers import owner_counts, roots_of
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import IDLE, LIGHT, START, WORKER, add_sites
 
 PERIOD_MIN = 95

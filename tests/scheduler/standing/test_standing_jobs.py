@@ -21,7 +21,7 @@ from meshd.core import (
     StandingJobWanted,
     StandingResultsReleased,
 )
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.standing import member, origin, origin_rows, tasks
 from protocols.certificate import Revocations
 from protocols.cid import cid_of

@@ -15,7 +15,7 @@ from meshd.orbits.sky import WALKER_EPOCH, find_city, parse_time, sky_from_prese
 from meshd.orbits.sky.regions import find_region
 from meshd.orbits.sky.stations import ground_points_deg
 from meshd.routing.lattice_spec import LatticeSpec
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.zones.scout import LOOKUPS_MAX, SEARCH_BACKOFF
 from protocols.cid import cid_of
 from protocols.forward import site_address
@@ -23,7 +23,8 @@ from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, JobId
 from sim.lazy_world import LazyWorld
 from sim.scenario.lattice_plan import plan_of_lattice
-from sim.world import World, WorldOptions
+from sim.world import World
+from sim.world_options import WorldOptions
 
 pytestmark = pytest.mark.long
 

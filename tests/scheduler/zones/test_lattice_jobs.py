@@ -11,7 +11,7 @@ from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
 from meshd.routing.availability import PATIENCE, AwaitedRole, Patience
 from meshd.scheduler.jobs.coordinator import deliveries
 from meshd.scheduler.jobs.coordinator.thieves import choose_thief
-from meshd.scheduler.jobs.holder.shard_runner import RunState
+from meshd.scheduler.jobs.holder.held_shard import RunState
 from protocols.cid import cid_of
 from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import SECOND, JobId, NodeId

@@ -9,12 +9,13 @@ from meshd.orbits.contacts import ContactPlan, policy_with
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.scheduler.jobs import child_host
-from meshd.scheduler.jobs.holder.shard_runner import WorkPolicy
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.zones.layout import ROUND_NS
 from protocols.types import MINUTE, SECOND, JobId
 from sim.scenario.actions import Submit
 from sim.scenario.lattice_plan import plan_of_lattice
-from sim.world import World, WorldOptions, submit_job
+from sim.world import World, submit_job
+from sim.world_options import WorldOptions
 
 RINGS = "D:1200:55:42/3/1"
 ONE_RING = "D:1200:55:14/1/0"

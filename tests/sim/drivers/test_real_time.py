@@ -16,13 +16,15 @@ import psutil
 import pytest
 import trio
 
+from meshd.base.mesh_tables import Cable
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND
 from sim.drivers.daemons import real_time
 from sim.drivers.daemons.commands import GetSnapshots
 from sim.drivers.daemons.real_options import RealTimeOptions
 from sim.drivers.daemons.real_time import RealMesh
-from sim.experiment import DriverName, ScenarioRunner, open_scenario, run_experiment
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
+from sim.experiment import DriverName, open_scenario, run_experiment
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.parity import compare_outcomes
 from sim.scenario.actions import (
@@ -43,7 +45,7 @@ from sim.scenario.actions import (
     Tell,
     Undrain,
 )
-from sim.scenario.schema import Cable, ContactWindow, LinkRules, Scenario
+from sim.scenario.schema import ContactWindow, LinkRules, Scenario
 from sim.scenario.topology import build_topology
 from tests import patience
 

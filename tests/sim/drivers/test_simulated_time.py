@@ -13,12 +13,13 @@ import msgspec
 import pytest
 import trio
 
+from meshd.base.mesh_tables import Cable
 from meshd.daemon.api.socket_path import find_socket
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND
 from sim.drivers.daemons.simulated_time import SimulatedMesh, run_mesh
 from sim.drivers.mesh import Mesh
-from sim.experiment import ScenarioRunner
+from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.scenario.actions import (
     Action,
     Calm,
@@ -42,7 +43,7 @@ from sim.scenario.actions import (
 )
 from sim.scenario.actions.faults import HealPartition
 from sim.scenario.driver_support import unsupported_reason
-from sim.scenario.schema import Cable, ContactWindow, LinkRules, NodeRules, Scenario
+from sim.scenario.schema import ContactWindow, LinkRules, NodeRules, Scenario
 from sim.scenario.topology import build_topology
 
 T = TypeVar("T")

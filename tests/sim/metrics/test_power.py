@@ -7,7 +7,8 @@ import math
 import pytest
 from scipy.integrate import solve_ivp
 
-from sim.experiment import RealTimeOptions, open_scenario, run_experiment
+from sim.drivers.daemons.real_options import RealTimeOptions
+from sim.experiment import open_scenario, run_experiment
 from sim.outcomes.metrics import RunMetrics
 from sim.scenario.errors import ScenarioError
 from sim.scenario.unused_keys import unused_key_warnings

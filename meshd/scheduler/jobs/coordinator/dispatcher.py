@@ -16,7 +16,6 @@ from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.setbacks import Setbacks
 from meshd.scheduler.jobs.coordinator.store import JobStore
-from meshd.scheduler.jobs.coordinator.waits import PLACEMENT_BACKOFF as PLACEMENT_BACKOFF
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.states import Phase

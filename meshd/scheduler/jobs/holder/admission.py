@@ -10,7 +10,7 @@ from meshd.cluster.own_disk import OwnDisk
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.ownership import trusts_others
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask, displaced_by
 from meshd.scheduler.power.solar_supply import AMPLE_POWER

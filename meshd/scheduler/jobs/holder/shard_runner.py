@@ -32,22 +32,20 @@ from meshd.core import (
 from meshd.core.storage import DAMAGED, STORE_FAILED
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
-from meshd.scheduler.jobs.holder.admission import HELD_MAX as HELD_MAX
-from meshd.scheduler.jobs.holder.admission import ShardAdmission
-from meshd.scheduler.jobs.holder.admission import WorkPolicy as WorkPolicy
+from meshd.scheduler.jobs.holder.admission import ShardAdmission, WorkPolicy
 from meshd.scheduler.jobs.holder.beside import BesideCommands, with_advice
 from meshd.scheduler.jobs.holder.bidder import Bidder
-from meshd.scheduler.jobs.holder.held_shard import HeldShard as HeldShard
-from meshd.scheduler.jobs.holder.held_shard import Lease as Lease
-from meshd.scheduler.jobs.holder.held_shard import RunState as RunState
 from meshd.scheduler.jobs.holder.held_shard import (
+    HeldShard,
+    Lease,
+    RunState,
     adoption_for,
     declared_size,
+    expected_run_ns,
     is_piped,
     is_powered_too_late,
     with_own_wheels,
 )
-from meshd.scheduler.jobs.holder.held_shard import expected_run_ns as expected_run_ns
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
 from meshd.scheduler.jobs.holder.preemption import Preemption
 from meshd.scheduler.jobs.holder.recalls import Recalls
@@ -61,7 +59,7 @@ from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
-from meshd.scheduler.placement.node_loads import QUEUE_MAX
+from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.forecast import UNFORESEEN_NS
 from meshd.scheduler.power.supply import PowerSupply

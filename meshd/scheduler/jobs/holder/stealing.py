@@ -18,8 +18,8 @@ from meshd.base.waits import REAL_TIME, Backoff, Pace
 from meshd.cluster.outages import Outages
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import Effect
-from meshd.scheduler.jobs.holder.held_shard import declared_size
-from meshd.scheduler.jobs.holder.shard_runner import Lease, ShardRunner
+from meshd.scheduler.jobs.holder.held_shard import Lease, declared_size
+from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.slot_plan import Size

@@ -45,7 +45,8 @@ from meshd.scheduler.services.guarded.record import (
 )
 from meshd.scheduler.services.guarded.recruitment import Recruitment
 from meshd.scheduler.services.guarded.state_rows import row_bytes_max, state_row
-from meshd.scheduler.services.unguarded import LOOK_AGAIN_NS, SERVICES_KEPT_MAX, SERVICES_MAX
+from meshd.scheduler.services.turn_driver import LOOK_AGAIN_NS
+from meshd.scheduler.services.unguarded import SERVICES_KEPT_MAX, SERVICES_MAX
 from protocols.errors import ProtocolError
 from protocols.guard import AppendReply, AppendRows, RaftMessage
 from protocols.jobspec import PlacementSpec
