@@ -172,9 +172,9 @@ def test_the_outputs_of_a_removed_job_are_removed_only_by_force(home: Path) -> N
         mesh.run(Job(command=["echo", name], publish="left"), name)
     identity = mesh.job("old")["identity"]
     mesh.remove_job("old")
-    assert "--force" in meshd("job", "rm", identity, "--out-files", home=home).err
+    assert "--force" in meshd("job", "rm", identity, "--outputs", home=home).err
     assert len(mesh.files("left")["files"]) == 2
-    assert "on 1 node" in meshd("job", "rm", identity, "--out-files", "--force", home=home).out
+    assert "on 1 node" in meshd("job", "rm", identity, "--outputs", "--force", home=home).out
     assert ["/other@" in file["name"] for file in mesh.files("left")["files"]] == [True]
 
 

@@ -38,7 +38,7 @@ def test_a_lost_model_endpoint_and_allowlist_are_reported_until_mended(tmp_path:
                 assert subject in started.err
             assert failed_checks(home) == {"blob-missing", "cannot-listen", "unreadable-file"}
             assert "digits is not served" in meshd("doctor", home=home).out
-            for command in ("model stop digits", "model endpoint", f"expose {port}"):
+            for command in ("model stop digits", "model endpoint", f"tunnel expose {port}"):
                 assert meshd(*command.split(), home=home).code == 0
         assert not failed_checks(home)
     finally:

@@ -83,18 +83,7 @@ def test_a_revocation_names_the_services_that_it_ends(acme: Path, monkeypatch, c
     assert "state plain -o saved` on the revoked node" in printed
 
 
-def test_a_daemon_that_cannot_make_a_revocation_final_is_refused(acme: Path, monkeypatch) -> None:
-    answers = {
-        "/v1/nodes": [],
-        "/v1/certificates": {"revoked": {}, "certificates": []},
-        "/v1/status": STATUS,
-    }
-    monkeypatch.setattr(Client, "get", lambda _, path: answers[path])
-    assert refusal(acme, sign(acme, "a")) == "node-too-old"
-    assert not CertificateAuthority.open(acme).book.certificates[0].revoked
-
-
-def test_a_revocation_is_dated_by_the_clock_of_the_mesh(acme: Path) -> None:
+def test_a_revocation_is_published_in_a_mesh_whose_clock_is_in_the_past(acme: Path) -> None:
     past = "2020-01-01T00:00:00Z"
     sign(acme, "a", "--at", past)
     lost = sign(acme, "lost", "--at", past)
@@ -102,8 +91,6 @@ def test_a_revocation_is_dated_by_the_clock_of_the_mesh(acme: Path) -> None:
     command = ("operator", "revoke", lost, "--operator", str(acme))
     up(home, "--trust", str(acme / "operator.toml"), "--epoch", past)
     try:
-        early = meshd(*command, "--at", "2021-01-01T00:00:00Z", home=home)
-        assert "is dated 2021-01-01" in early.err and "[bad-time]" in early.err
         done = meshd(*command, home=home)
         assert done.code == 0 and "published" in done.out + done.err
     finally:

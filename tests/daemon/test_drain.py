@@ -57,7 +57,7 @@ async def test_a_job_for_a_drained_node_is_refused_with_that_reason(group: Daemo
     await a.api.shutdown.drain()
     await until(lambda: {row.name for row in station.api.nodes.nodes() if row.slots} == {"b"})
     await until(lambda: drained_at(station) == ["a"])
-    keys = {"name": "job", "kind": "wasm", "shards": [{}], "keep_going": True}
+    keys = {"name": "job", "kind": "wasm", "shards": [{}], "network": "host"}
     spec = msgspec.convert(keys | {"placement": {"nodes": [a.context.me]}}, JobSpec)
     with pytest.raises(MeshError, match="a: it is drained; meshd undrain"):
         check_candidates(station.context, spec)

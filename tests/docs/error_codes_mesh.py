@@ -655,10 +655,6 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "More passes are booked or cancelled at once than the limit allows.",
             "Book a shorter period.",
         ),
-        "older-nodes": (
-            "An older daemon knows a member that is too old to follow this sky.",
-            "Upgrade the nodes that the message names.",
-        ),
         "unknown-version": (
             "No version of the sky, or of a resident program, is on record with this number.",
             "List the versions with `meshd elements` or `meshd resident history`.",

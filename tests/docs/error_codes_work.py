@@ -562,10 +562,6 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Several running services have this name, or for a removal several stopped ones.",
             "Give one of the identities in the message.",
         ),
-        "old-guardian": (
-            "The service's leader runs an earlier release, and does not know all guardians.",
-            "Upgrade that leader.",
-        ),
         "request-exists": (
             "A service has had a request with this id and another text.",
             "Choose a new id.",

@@ -22,9 +22,6 @@ ROOT = Path(__file__).parents[2]
 EXPLAINED = [code for codes in CODES.values() for code in codes]
 """The error codes that the errors page lists, including any duplicates."""
 
-RETIRED = {"older-nodes"}
-"""The error codes that only a daemon of an earlier release answers with."""
-
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", PAGES)
@@ -46,7 +43,7 @@ def test_every_code_of_an_error_is_explained_once() -> None:
 def test_every_explained_code_is_in_the_source() -> None:
     source = "\n".join(_sources())
     refusals = {limit.refusal for limits in LIMITS.values() for limit in limits if limit.refusal}
-    current = {*EXPLAINED, *refusals} - RETIRED
+    current = {*EXPLAINED, *refusals}
     assert [code for code in sorted(current) if f'"{code}"' not in source] == []
 
 

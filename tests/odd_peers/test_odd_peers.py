@@ -12,9 +12,7 @@ from msgspec.msgpack import decode, encode
 
 from meshd.core import FrameReceived, SendFrame
 from meshd.core.ports import SET_ASIDE_ROW
-from meshd.node.requests import job_admission
-from meshd.scheduler.jobs import replicated_rows, states
-from meshd.scheduler.jobs.coordinator import coordinator
+from meshd.scheduler.jobs import states
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.states import JobStatus
 from protocols import features, jobspec, record
@@ -170,26 +168,6 @@ def test_later_fields_of_a_packet_pass_a_relay_and_its_restart() -> None:
 
 class LaterSpec(JobSpec, frozen=True):
     colour: str | msgspec.UnsetType = msgspec.UNSET
-
-
-@pytest.mark.long
-def test_a_job_with_a_new_field_reaches_only_nodes_with_its_feature(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    plain = ("n", "onnx", (ShardSpec(),) * 8)
-    assert encode(LaterSpec(*plain)) == encode(JobSpec(*plain))
-    assert features.features_of(LaterSpec(*plain)) == set()
-    for module in (coordinator, job_admission):
-        monkeypatch.setattr(module, "job_specs", msgspec.msgpack.Decoder(LaterSpec))
-    later_row = msgspec.defstruct("LaterRow", [("spec", LaterSpec)], bases=(states.JobRow,))
-    for module in (states, replicated_rows):
-        monkeypatch.setattr(module, "job_rows", msgspec.msgpack.Decoder(later_row))
-    world = with_features("abcde", **dict.fromkeys("ade", (*features.NODE_FEATURES, "job.colour")))
-    job = world.submit("a", LaterSpec(*plain, colour="red"))
-    world.run_for(MINUTE)
-    assert world.job(job).row.status is JobStatus.COMPLETED
-    assert {world.name_of(row.holder) for row in world.job(job).rows} == set("ade")
-    assert {name for name in "abcde" if world.node(name).scheduler.find(job)} == set("ade")
 
 
 def test_a_simulated_job_with_an_unknown_field_is_refused() -> None:

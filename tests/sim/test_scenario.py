@@ -436,7 +436,7 @@ def test_list_metrics_and_version():
 
 @pytest.mark.long
 @pytest.mark.parametrize(("columns", "widest"), [(60, 60), (200, 100)])
-@pytest.mark.parametrize("command", ["list", "metrics"])
+@pytest.mark.parametrize("command", ["ls", "metrics"])
 def test_listings_wrap_and_keep_all_their_text(command: str, columns: int, widest: int) -> None:
     wide = cli.invoke(app, [command], env={"COLUMNS": "100"}).stdout
     text = cli.invoke(app, [command], env={"COLUMNS": str(columns)}).stdout

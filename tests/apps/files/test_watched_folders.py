@@ -219,7 +219,7 @@ async def test_a_folder_that_was_empty_over_a_restart_repeats_nothing(daemon, gr
 
 
 @pytest.mark.long
-async def test_the_records_of_release_0_4_0_are_read_and_left_for_it(daemon, group, camera):  # noqa: F811
+async def test_the_records_of_release_0_4_0_are_read(daemon, group, camera):  # noqa: F811
     take(camera, "old", b"first")
     take(camera, "new", b"other")
     saved = daemon.context.home / "watches.json"
@@ -230,8 +230,6 @@ async def test_the_records_of_release_0_4_0_are_read_and_left_for_it(daemon, gro
     daemon = await group.up("sat")
     await until(lambda: "new" in contents(daemon) and not pending(daemon))
     assert contents(daemon) == {"new": b"other"}
-    await group.kill("sat")
-    assert json.loads(saved.read_text())[0]["taken"] == {"old": version, "new": version}
 
 
 @pytest.mark.long

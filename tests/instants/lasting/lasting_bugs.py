@@ -8,6 +8,7 @@ from typing import NamedTuple
 from pytest import MonkeyPatch
 
 from meshd.routing import router
+from meshd.routing.overlay import Overlay
 from meshd.scheduler.jobs.coordinator.setback_table import SETBACKS, Cause
 from meshd.scheduler.jobs.outputs import publications
 from meshd.scheduler.placement.eligibility import FailedNodes
@@ -24,7 +25,7 @@ class Bug(NamedTuple):
 
 
 def predictions_cross_drained_nodes(patch: MonkeyPatch) -> None:
-    patch.setattr(router, "drained_among", lambda *_: frozenset())
+    patch.setattr(router, "Overlay", lambda **parts: Overlay(**parts | {"drained": frozenset()}))
 
 
 def fetch_timeout_costs_a_retry(patch: MonkeyPatch) -> None:

@@ -24,7 +24,7 @@ from meshd.scheduler.services import blob_leases, caller, replies
 from meshd.scheduler.services.guarded import removals
 from meshd.scheduler.services.guarded.record import ANSWERS_KEPT
 from meshd.scheduler.services.server import CallServer
-from meshd.scheduler.services.service import LocalOutcome, LoggedTurn
+from meshd.scheduler.services.service import LoggedTurn
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.cid import cid_of
 from protocols.codecs import SERVICE_CALLS
@@ -377,16 +377,6 @@ def test_clients_learn_how_to_resume_the_service_of_a_revoked_node(world, monkey
     refused = ask(world, far, "1", wait_s=5)
     assert refused.code == "not-running" and "service state x -o FILE" in refused.message
     assert request(world, far, CallService("x", "state")).state
-
-
-def test_a_caller_of_an_earlier_release_gets_its_own_answer_or_an_error():
-    def reply(state, answer):
-        outcome = LocalOutcome(3, state, answer, "", "")
-        return replies.outcome_reply("x", None, ServiceCall(1, "ask", "x"), outcome)
-
-    assert reply("cid", b"mine").head == b"mine"
-    for refused in (reply("cid", bytes(1_001)), reply(None, None)):
-        assert refused.code and "was applied in turn 3" in refused.message
 
 
 def test_the_longest_log_and_message_fit_into_a_reply():

@@ -6,7 +6,6 @@ from itertools import combinations
 
 import pytest
 
-from meshd.cluster.directory import Directory
 from meshd.network.blobs.pins import PinSet
 from meshd.scheduler.services.guarded.state_rows import WRITE_BEHIND_NS
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -83,11 +82,3 @@ def test_a_pushed_blob_with_the_wrong_content_never_becomes_a_row():
     pins.recent.extend([(cid_of(b"right"), b"wrong"), (cid_of(b""), b"")])
     assert pins.recent_content(cid_of(b"right")) is None
     assert pins.recent_content(cid_of(b"")) == b""
-
-
-@pytest.mark.long
-def test_states_travel_as_blobs_while_the_guardians_are_unknown(monkeypatch):
-    world = serve(full_mesh())
-    monkeypatch.setattr(Directory, "knows", lambda self, node: False)
-    world.run_for(5 * SECOND)
-    assert copies(world) == ("", "abc")
