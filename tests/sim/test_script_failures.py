@@ -80,7 +80,7 @@ def test_a_callback_that_fails_after_the_script_is_shown_with_its_line(tmp_path:
 
 # --- runs that end early ------------------------------------------------------------------------
 
-BROKEN = "from sim.invariants.checker import Violation; raise Violation('a rule')"
+BROKEN = "from sim.invariants.invariant import Violation; raise Violation('a rule')"
 """A line that ends a run as a broken invariant does."""
 
 
