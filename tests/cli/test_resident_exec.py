@@ -23,7 +23,7 @@ def homes(tmp_path_factory):
     ground = folder / "ground"
     disk = folder / "disk"
     disk.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", "size=40m", "none", disk]
+    mount = ["mount", "-t", "tmpfs", "-o", "size=40m,nr_inodes=1000", "none", disk]
     if subprocess.run(mount, check=False, capture_output=True).returncode:
         pytest.skip("mounting a tmpfs needs root")
     with ExitStack() as cleanup:
@@ -95,6 +95,29 @@ def test_a_command_repairs_a_full_disk(homes, tmp_path) -> None:
     ground.wait(job)
     assert ground.result(job) == [b"200000\n"]
     until(lambda: not folder.exists(), WITHIN_S)
+
+
+def test_a_command_repairs_a_disk_without_inodes(homes) -> None:
+    home, sat = homes
+    ground = Mesh(home)
+
+    def problems() -> list[str]:
+        return [each["code"] for each in ground.resident("fire")["nodes"][0]["problems"]]
+
+    ground.start_resident("fire", ["false"], on="sat")
+    until(lambda: ground.resident("fire")["nodes"][0]["restarts"], WITHIN_S)
+    ground.stop_resident("fire")
+    (folder,) = (path for path in (sat / "resident-data").iterdir() if path.is_dir())
+    with pytest.raises(OSError, match="No space"):
+        for number in range(1_000):
+            (folder / f"{number}.tile").touch()
+    assert shutil.disk_usage(sat).free > 20 << 20
+    job = ground.exec_resident(
+        "fire", ["sh", "-c", 'rm "$MESHD_FOLDER"/*.tile; echo gone'], on="sat"
+    )
+    ground.wait(job)
+    assert ground.result(job) == [b"gone\n"]
+    until(lambda: "disk-full" not in problems(), WITHIN_S)
 
 
 @pytest.mark.extended

@@ -20,12 +20,24 @@ BLOBS_RESERVE_BYTES = 6 << 20
 BLOBS_SHARE_BYTES_MIN = 2 << 30
 """Lower bound on the default capacity of the blob store."""
 
+INODES_RESERVE = 32
+"""Number of free inodes below which a disk takes no new files. One run needs several."""
+
 _BLOCK_BYTES_MAX = 1 << 16
 """Largest block size that is believed. ZFS and NFS report more, but store small files in less."""
 
 
 def free_bytes(folder: Path) -> int:
-    """Return the free space on a folder's file system, or `sys.maxsize` if it is unknown."""
+    """Return the space for new files on a folder's file system, which is 0 without inodes."""
+    with suppress(OSError):
+        disk = os.statvfs(folder)
+        if disk.f_files and disk.f_favail < INODES_RESERVE:  # Btrfs has no limit, and reports 0.
+            return 0
+    return growth_bytes(folder)
+
+
+def growth_bytes(folder: Path) -> int:
+    """Return the space by which existing files can grow, or `sys.maxsize` if it is unknown."""
     try:
         disk = os.statvfs(folder)
     except OSError:
@@ -57,7 +69,7 @@ def blobs_share_bytes(folder: Path) -> int:
     held = 0
     with suppress(OSError):  # the blob store reports an unusable folder itself
         held = sum(map(allocated_bytes, (*folder.glob("*"), *folder.glob("partial/*"))))
-    return max(BLOBS_SHARE_BYTES_MIN, (free_bytes(folder.parent) + held) // 2)
+    return max(BLOBS_SHARE_BYTES_MIN, (growth_bytes(folder.parent) + held) // 2)
 
 
 def check_space(folder: Path, size: int = 0) -> None:
@@ -66,7 +78,7 @@ def check_space(folder: Path, size: int = 0) -> None:
     Raises:
         MeshError: "disk-full" if they do not fit.
     """
-    if free_bytes(folder) < size + ROWS_RESERVE_BYTES:
+    if growth_bytes(folder) < size + ROWS_RESERVE_BYTES:
         raise disk_full(folder)
 
 

@@ -17,7 +17,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from meshd.host.adapters.disk_space import allocated_bytes, check_space, free_bytes
+from meshd.host.adapters.disk_space import allocated_bytes, check_space, growth_bytes
 from meshd.host.adapters.lost_store import STORE
 
 LOG_BYTES = 6 << 20
@@ -60,7 +60,7 @@ class StoreReserve:
     def renew(self, connection: sqlite3.Connection) -> bool:
         """Complete the reserve, within a transaction. Return whether that needs a checkpoint."""
         self._allocate_log()
-        if free_bytes(self._path.parent) < 2 * (BALLAST_BYTES + FREE_PAGES_BYTES):
+        if growth_bytes(self._path.parent) < 2 * (BALLAST_BYTES + FREE_PAGES_BYTES):
             return False  # The reserve must not be what fills the disk.
         self._grow_ballast(BALLAST_BYTES)
         query = "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size"
@@ -73,7 +73,7 @@ class StoreReserve:
     def _allocate_log(self) -> None:
         """Allocate as much of the log as the disk allows, without taking the room for a start."""
         path = Path(f"{self._path}-wal")
-        size = min(LOG_BYTES, allocated_bytes(path) + free_bytes(path.parent) - START_BYTES)
+        size = min(LOG_BYTES, allocated_bytes(path) + growth_bytes(path.parent) - START_BYTES)
         if sys.platform == "linux" and size > 0:
             with suppress(OSError), path.open("r+b") as log:
                 span = (ctypes.c_long(0), ctypes.c_long(size))
@@ -100,7 +100,7 @@ def make_room_to_start(home: Path) -> None:
     ballast = _ballast_of(home / STORE)
     with suppress(OSError):
         size = ballast.stat().st_size
-        if free_bytes(home) >= START_BYTES:
+        if growth_bytes(home) >= START_BYTES:
             return
         if size >= START_BYTES:
             os.truncate(ballast, size - START_BYTES)

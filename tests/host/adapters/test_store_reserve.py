@@ -45,7 +45,7 @@ async def test_a_store_works_where_nothing_can_be_preallocated(tmp_path, monkeyp
 
 def test_a_start_on_a_full_disk_is_refused_once_the_ballast_is_used_up(tmp_path, monkeypatch):
     for module in (disk_space, store_reserve):
-        monkeypatch.setattr(module, "free_bytes", lambda folder: 0)
+        monkeypatch.setattr(module, "growth_bytes", lambda folder: 0)
     (tmp_path / "store.db-reserve").write_bytes(bytes(store_reserve.START_BYTES))
     store_reserve.make_room_to_start(tmp_path)
     with pytest.raises(MeshError, match="is full"):

@@ -127,6 +127,7 @@ def test_a_reported_error_counts_once_a_measurement_supports_it(
     shard = SimpleNamespace(kind="command", output_bytes_max=1, memory_bytes=1, scratch_bytes_max=0)
     disk = SimpleNamespace(free=3 << 20, total=1 << 40 if code == "disk-full" else 4 << 20)
     monkeypatch.setattr(watch.shutil, "disk_usage", lambda path: disk)
+    monkeypatch.setattr(watch, "free_bytes", lambda path: disk.free)
     files = watch.FileWatch(cast(RunShard, shard), folder, tmp_path / "stdout")
     files.finish()
     if code != "open-files-limit":

@@ -126,9 +126,9 @@ class FileWatch:
 
     def _check_disk(self, needed_bytes: int) -> None:
         """Raise "disk-full", for which a shard waits, unless the disk may be too small for it."""
-        disk = shutil.disk_usage(self._folder.folder)
-        if disk.free < needed_bytes:
-            code = "disk-full" if disk.total > self._bytes_max else "scratch-limit"
+        if free_bytes(self._folder.folder) < needed_bytes:
+            total_bytes = shutil.disk_usage(self._folder.folder).total
+            code = "disk-full" if total_bytes > self._bytes_max else "scratch-limit"
             message = "the disk that holds the node's scratch space is full"
             raise MeshError(code, f"{message}; free some space, or set its TMPDIR")
 
