@@ -112,6 +112,7 @@ def test_a_command_repairs_a_disk_without_inodes(homes) -> None:
         for number in range(1_000):
             (folder / f"{number}.tile").touch()
     assert shutil.disk_usage(sat).free > 20 << 20
+    until(lambda: "disk-full" in problems(), WITHIN_S)
     job = ground.exec_resident(
         "fire", ["sh", "-c", 'rm "$MESHD_FOLDER"/*.tile; echo gone'], on="sat"
     )
