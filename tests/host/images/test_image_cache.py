@@ -15,7 +15,7 @@ import pytest
 
 from meshd.host.adapters import disk_space
 from meshd.host.images import unpack
-from meshd.host.workers import environments, node_images
+from meshd.host.workers import node_images
 from meshd.host.workers.environments import EnvironmentCache
 from protocols.cid import cid_of
 from protocols.errors import MeshError
@@ -124,8 +124,7 @@ async def test_image_that_is_refused_does_not_cost_the_cached_one(node: Node, mo
         await node.listing(BASE, TWO, lost=TWO)
     with pytest.raises(MeshError, match="--environments-max-mb"):
         await Node(node.folder, 3 << 19).listing(BASE, layer(file("large", bytes(1 << 20))))
-    for module in (environments, disk_space):
-        monkeypatch.setattr(module, "free_bytes", lambda _: 0)
+    monkeypatch.setattr(disk_space, "growth_bytes", lambda _: 0)
     with pytest.raises(MeshError, match="is full"):
         await node.listing(BASE, TWO)
     assert await node.listing(BASE, ONE, lost=BASE) == "one"
