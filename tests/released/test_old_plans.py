@@ -12,10 +12,14 @@ from tests.released.mixed_mesh import MixedMesh
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
+EARLIER_OPTIONS = {"--isl": "--policy", "--at": "--from"}
+"""The spellings that those releases had for today's options."""
+
 
 def check_same_plan(folder: Path, version: str, rules: int, *words: str) -> None:
     old, new = folder / "old.plan", folder / "new.plan"
-    MixedMesh(folder, version).released("topology", *words, "--out", str(old))
+    earlier_words = (EARLIER_OPTIONS.get(word, word) for word in words)
+    MixedMesh(folder, version).released("topology", *earlier_words, "--save", str(old))
     assert meshd("topology", *words, "--link", f"rules={rules}", "--out", str(new)).code == 0
     assert old.read_bytes() == new.read_bytes()
 
