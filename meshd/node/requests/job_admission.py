@@ -309,11 +309,8 @@ def _allowed_nodes(
     cluster = context.node.cluster
     refused = PlacementConstraints(cluster).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
-    closed = (
-        n
-        for n in refused
-        if context.node.cluster.directory.is_too_old(n) or refuses_our_work(cluster, n)
-    )
+    is_too_old = cluster.directory.is_too_old
+    closed = (node for node in refused if is_too_old(node) or refuses_our_work(cluster, node))
     needs_change = not context.node.roll_calls and any(beacons[node].slots for node in closed)
     is_short = len(able_nodes) < copies
     if len(refused) == len(nodes) or (is_short and (needs_network(spec) or needs_change)):
