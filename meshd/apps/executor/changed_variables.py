@@ -44,8 +44,9 @@ def suspect_variables(modules: dict[str, ModuleType]) -> dict[tuple[str, str], C
     assigned = set(_assigned_by_script())
     sources = {name: source_of(module) for name, module in modules.items()}
     rebound = assigned | {(name, n) for name, text in sources.items() for n in _writers(text)[0]}
-    found = rebound | {(name, n) for name, each in modules.items() for n in _changed_globals(each)}
+    found = set(rebound)
     for name, text in sources.items():
+        found.update((name, n) for n in _changed_globals(modules[name], text))
         # A function that sets a flag such as `LOADED` may also have filled a table.
         used = ((name, n) for n in _writers(text)[1] if _is_mutable(variable_at(name, n)))
         found.update(used)
@@ -170,11 +171,11 @@ def _attribute_targets(code: CodeType) -> list[tuple[str, ...]]:
     return targets
 
 
-def _changed_globals(module: ModuleType) -> Iterator[str]:
+def _changed_globals(module: ModuleType, source: str) -> Iterator[str]:
     """Yield the globals that differ from their literal in the source, and context variables."""
     variables = dict(vars(module))
     yield from (name for name, value in variables.items() if type(value) is ContextVar)
-    for name, literal in _literals(source_of(module)).items():
+    for name, literal in _literals(source).items():
         value = variables.get(name)
         with suppress(Exception):  # Comparing runs the user's code, and fails for arrays.
             if type(value) is type(literal) and value == literal:
