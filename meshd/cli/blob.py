@@ -32,8 +32,8 @@ from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client
 from meshd.client.download import BlobDownload, parts_of
 from meshd.client.upload import ASKED_FIRST_BYTES, upload, upload_unhashed
+from meshd.host.adapters.allocator import reuse_freed_memory
 from meshd.host.adapters.disk_space import blob_too_large
-from meshd.host.adapters.machine_memory import reuse_freed_memory
 from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.scratch_folder import removed_on_signal
 from meshd.host.adapters.terminal import (

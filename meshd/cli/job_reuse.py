@@ -13,6 +13,7 @@ _LIMIT_REMEDIES = {
     "scratch-limit": "write fewer files, free the disk or raise limits.scratch_mb in a job file",
     "fuel-limit": "raise limits.fuel",
     "out-files-limit": "leave less in out/",
+    "task-limit": "make the program start fewer processes and threads, and wait for its children",
     "open-files-limit": "make the program close its files sooner",
 }
 """The change that a job needs after exceeding each limit, which a retry would keep."""

@@ -66,6 +66,8 @@ ADVICE = {
     "file-unpublished": "check the file's name, size and permissions in the watched folder",
     "files-full": _MAKE_ROOM,
     "mailbox-full": "start the application that reads the port",
+    "memory-shortage": "let jobs declare their memory with --memory, and look for a program that "
+    "leaks it; the node takes more work again by itself",
     "orbit-expired": _NEW_ORBITS,
     "orbit-expiring": _NEW_ORBITS,
     "resident-crash-loop": "read `meshd resident logs NAME`, then update or stop the program",
@@ -79,6 +81,8 @@ ADVICE = {
     "store-locked": "stop the program that has locked the node's database",
     "store-stalled": "check the node's disk; the node takes work again once its writes finish",
     "store-unavailable": "check the node's limit of open files, its memory and its disk",
+    "task-shortage": "look for a program that leaks processes or threads, or raise the limit "
+    "(TasksMax=, --pids-limit, ulimit -u); the node takes more work again by itself",
 }
 """The advice for each code of problem, in which `{name}` and `{id}` stand for the node."""
 

@@ -27,12 +27,13 @@ from meshd.daemon.machine_watch import ClockSetBack
 from meshd.daemon.planner import isl_policy_of
 from meshd.daemon.problems import problems_at_start
 from meshd.daemon.restart import Restarter
+from meshd.host.adapters.allocator import reuse_freed_memory
 from meshd.host.adapters.clock import is_synchronised
 from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.adapters.log_file import LogFile
 from meshd.host.adapters.lost_store import STORE
-from meshd.host.adapters.machine_memory import reuse_freed_memory
 from meshd.host.adapters.terminal import working
+from meshd.host.adapters.threads import ThreadReserve
 from meshd.host.config import Config
 from protocols.errors import MeshError
 
@@ -94,6 +95,7 @@ def run_daemon(
             _load_kernels(config, report)
         if wait_for_clock:
             await_synchronised_clock(report)
+    ThreadReserve().install()
     logging.getLogger("trio.serve_listeners").addFilter(_NoFilesWarning(tell))
     _run_until_stopped(partial(_main, home, config, started, tell, restarter), report)
 

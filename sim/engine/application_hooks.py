@@ -36,3 +36,6 @@ class ApplicationHooks(Protocol):
 
     def on_resident(self, host: Host, effect: ResidentEffect) -> None:
         """Start or end a client's resident program, or delete its folder."""
+
+    def on_starved(self, host: Host) -> None:
+        """Kill the clients' resident programs on a host that has run out of memory."""

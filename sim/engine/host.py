@@ -23,6 +23,7 @@ from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.medium import Link
 from sim.engine.program_space import ProgramSpace
 from sim.engine.sick_disk import SickDisk
+from sim.engine.starvation import Kernel
 
 MILLION = 1_000_000
 """The denominator of clock drift, which is given in parts per million."""
@@ -196,6 +197,7 @@ class Host:
     """The true time at which the node last started."""
     disk: Disk = field(default_factory=Disk)
     blobs: MemoryBlobStore = field(default_factory=MemoryBlobStore)
+    kernel: Kernel = field(default_factory=Kernel)
     links: dict[LinkId, Link] = field(default_factory=dict)
     """The links that are up at this host's end."""
     runs: dict[str, int] = field(default_factory=dict)

@@ -15,6 +15,7 @@ from meshd.core import (
 )
 from meshd.core.disk_monitor import FREE_BYTES_MIN
 from meshd.core.folder_quota import FolderQuota, FolderUse, scratch_limit
+from meshd.core.shortage import SHORTAGES
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
@@ -74,6 +75,11 @@ class ModelledResidents:
         for program in list(host.disk.programs.folders):
             set_folder_use(self._simulator, host, program, None)
 
+    def on_starved(self, host: Host) -> None:
+        """End the processes of a host that has run out of memory."""
+        for process in list(self._processes[host.name].values()):
+            process.harm()
+
     def on_killed(self, host: Host) -> None:
         """End the processes of a host whose node has crashed."""
         self._processes.pop(host.name, {}).clear()
@@ -102,6 +108,12 @@ class FolderWatch:
         except MeshError as error:
             return f"{error.message} [{error.code}]", error.code
         return None
+
+
+def harm_resident(host: Host) -> tuple[str, str]:
+    """Kill or refuse a resident program's process, and return the message and code of its end."""
+    code = host.kernel.harm()
+    return (f"{SHORTAGES[code]} [{code}]" if code else "exit status 137"), code
 
 
 def set_folder_use(simulator: Simulator, host: Host, program: str, use: FolderUse | None) -> None:
@@ -140,6 +152,9 @@ class _Process:
         if faulty := [cid for cid in order.shard.cids if not self._host.blobs.verify(cid)]:
             self._exit(f"blob {faulty[0]} is missing or damaged")
             return
+        if self._host.kernel.lacking:
+            self.harm()
+            return
         if failure := self._folder.check(self._folder.use):
             self._exit(*failure)
             return
@@ -158,6 +173,9 @@ class _Process:
         """Send SIGTERM, which a hung process ignores until it is killed."""
         delay_ns = STOP_GRACE_S * SECOND if self._is_hung else EXIT_NS
         self._simulator.call_after(delay_ns, self._exit, "ended by a signal")
+
+    def harm(self) -> None:
+        self._exit(*harm_resident(self._host))
 
     @property
     def _is_alive(self) -> bool:

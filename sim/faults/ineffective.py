@@ -28,6 +28,7 @@ from sim.scenario.actions import (
     Outage,
     Partition,
     Reboot,
+    Relieve,
     Restart,
     Restore,
     Resume,
@@ -51,6 +52,7 @@ _REMEDIES: dict[type, str] = {
     Calm: "`disturb`",
     Resume: "`pause`, `slow` or `share-cpu`",
     ClearDisk: "`fill-disk`",
+    Relieve: "`starve`",
     Behave: "`swallow` or `falsify`",
     Undrain: "`drain`",
 }

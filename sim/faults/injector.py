@@ -44,12 +44,14 @@ from sim.scenario.actions import (
     NodeSelector,
     Pause,
     Reboot,
+    Relieve,
     RestoreBackup,
     Resume,
     Rollback,
     ShareCpu,
     Skew,
     Slow,
+    Starve,
     Swallow,
     Tell,
 )
@@ -57,7 +59,7 @@ from sim.scenario.node_selection import as_names
 
 
 class FaultInjector:
-    """Injects link, clock, disk and Byzantine faults into one simulator."""
+    """Injects link, clock, disk, kernel and Byzantine faults into one simulator."""
 
     def __init__(
         self,
@@ -92,6 +94,8 @@ class FaultInjector:
             FailCommit: lambda action: self._each(action, _fail_next_commit),
             FillDisk: lambda action: self._each(action, lambda host: self._fill(host, action)),
             ClearDisk: lambda action: self._each(action, _clear_disk),
+            Starve: lambda action: self._each(action, lambda host: self._starve(host, action)),
+            Relieve: lambda action: self._each(action, lambda host: host.kernel.lacking.clear()),
             Backup: lambda action: self._each(action, self._back_up),
             RestoreBackup: lambda action: self._each(action, self._restore_backup),
             Rollback: lambda action: self._each(action, self._roll_back),
@@ -234,6 +238,10 @@ class FaultInjector:
         if action.how != "blobs":
             self._simulator.sick_disk(host).add(action.how)
 
+    def _starve(self, host: Host, action: Starve) -> None:
+        host.kernel.lacking.add(action.of)
+        self._simulator.on_starved(host)
+
     def _flip_bits(self, action: FlipBit) -> None:
         for host in self._hosts(action.nodes):
             self.flip_bit(host, action.blob, action.name)
@@ -307,6 +315,7 @@ class FaultInjector:
         for host in simulator.hosts.values():
             host.disk.failing = False
             _clear_disk(host)
+            host.kernel.lacking.clear()
             _behave(host)
             self._resume(host)
             if host.clock is not None:

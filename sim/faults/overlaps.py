@@ -36,6 +36,7 @@ from sim.scenario.actions import (
     Skew,
     Slow,
     Start,
+    Starve,
     TemporaryAction,
     Undrain,
 )
@@ -259,11 +260,13 @@ def _is_weakened(kind: type, before: list[_Begun], rest: list[_Begun]) -> bool:
     """Return whether the faults that remain on a target may do less than those before did."""
     if kind in (Mend, Resume, Behave):
         return len(rest) < len(before) and not _is_total(rest)
-    return _disk_faults(rest) != _disk_faults(before)
+    return _variants(rest) != _variants(before)
 
 
-def _disk_faults(faults: Iterable[_Begun]) -> set[str]:
-    return {fault.how for fault, _ in faults if isinstance(fault, FillDisk)}
+def _variants(faults: list[_Begun]) -> set[str]:
+    """Return the ways in which these faults fill a disk, and the resources that they take away."""
+    disks = {fault.how for fault, _ in faults if isinstance(fault, FillDisk)}
+    return {*disks, *(fault.of for fault, _ in faults if isinstance(fault, Starve))}
 
 
 def _is_total(faults: Iterable[_Begun]) -> bool:

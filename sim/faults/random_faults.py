@@ -16,6 +16,9 @@ from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 from sim.engine.random_streams import random_stream
 from sim.faults.registry import (
     FAULTS,
+    NAMED_FAULTS,
+    SHORTAGE_FAULTS,
+    SHORTAGES_SHARE,
     SICK_DISK_FAULTS,
     SICK_DISKS_SHARE,
     FaultScope,
@@ -43,7 +46,7 @@ OPT_IN_KINDS = (
 """The kinds that occur only on request, because a correct program may lose data under them."""
 
 DEFAULT_KINDS = tuple(kind for kind in FAULTS if kind not in (*UNBOUNDED_KINDS, *OPT_IN_KINDS))
-"""The kinds from which a seed chooses unless the caller names others, besides sick disks."""
+"""The kinds from which a seed chooses by default, besides sick disks and shortages."""
 
 ROUNDS_MAX = 100
 """Maximum number of rounds of sampling without long faults, where each minute gets one round."""
@@ -82,6 +85,7 @@ class RandomFaults:
         self._scenario = scenario
         self._rng = random_stream(seed, "random faults")
         self._disk_rng = random_stream(seed, "random sick disks")
+        self._shortage_rng = random_stream(seed, "random shortages")
         self._driver = driver
         self._warn = warn
 
@@ -117,9 +121,11 @@ class RandomFaults:
         draws = [(self._rng, self._possible(kinds, scope))]
         if not sick_disks and (named := sorted(SICK_DISK_FAULTS.keys() & draws[0][1])):
             raise ScenarioError(f"`kinds` names {named[0]!r}, which `sick_disks=False` leaves out")
-        may_add = sick_disks and kinds is None and self._driver == "heap"
-        if may_add and self._disk_rng.random() < SICK_DISKS_SHARE:
+        may_add = kinds is None and self._driver == "heap"
+        if may_add and sick_disks and self._disk_rng.random() < SICK_DISKS_SHARE:
             draws.append((self._disk_rng, list(SICK_DISK_FAULTS)))
+        if may_add and self._shortage_rng.random() < SHORTAGES_SHARE:
+            draws.append((self._shortage_rng, list(SHORTAGE_FAULTS)))
         actions: list[Action] = []
         for rng, possible in draws:
             _, drawn = sample_faults(rng, scope, possible, rounds)
@@ -152,8 +158,8 @@ class RandomFaults:
         wanted = DEFAULT_KINDS if kinds is None else _checked_kinds(_names("kinds", kinds))
         obstacles: dict[str, ScenarioError | Unsupported] = {}
         for kind in wanted:
-            fault = FAULTS.get(kind) or SICK_DISK_FAULTS[kind]
-            example = fault.draw(Random(0), FaultScope(("a",), (("a", "b"),), 0, 60))[0]
+            pair = FaultScope(("a",), (("a", "b"),), 0, 60)
+            example = NAMED_FAULTS[kind].draw(Random(0), pair)[0]
             if reason := unsupported_reason(self._adapted(example), self._driver):
                 message = f"the {self._driver} driver cannot inject {kind!r}: {reason}"
                 obstacles[kind] = Unsupported(message)
@@ -203,7 +209,7 @@ def _names(key: str, given: object) -> tuple[str, ...]:
 
 def _checked_kinds(kinds: Sequence[str]) -> tuple[str, ...]:
     """Return kinds in the order of the registry, so that the order of a set changes nothing."""
-    known = (*DEFAULT_KINDS, *OPT_IN_KINDS, *SICK_DISK_FAULTS)
+    known = (*DEFAULT_KINDS, *OPT_IN_KINDS, *SICK_DISK_FAULTS, *SHORTAGE_FAULTS)
     for kind in kinds:
         if kind in UNBOUNDED_KINDS:
             raise ScenarioError(f"{kind!r} would not end in time: {UNBOUNDED_KINDS[kind]}")

@@ -14,6 +14,7 @@ from random import Random
 from typing import Any, TypeAlias, get_args
 
 from sim.engine.sick_disk import Sickness
+from sim.engine.starvation import Resource
 from sim.scenario.actions import (
     Action,
     Backup,
@@ -35,6 +36,7 @@ from sim.scenario.actions import (
     Rollback,
     Skew,
     Slow,
+    Starve,
     Swallow,
     Tell,
 )
@@ -55,7 +57,7 @@ class FaultScope:
     stations: tuple[str, ...] = ()
     """The names of the ground stations, which have no slots."""
     onset_s: float = math.inf
-    """Time after `begin_s` within which a disk falls sick."""
+    """Time after `begin_s` within which a disk falls sick, or a shortage begins."""
 
 
 FaultGenerator: TypeAlias = Callable[[Random, FaultScope], list[Action]]
@@ -206,7 +208,7 @@ def _eio(rng: Random, scope: FaultScope) -> list[Action]:
 
 
 def _stall(rng: Random, scope: FaultScope) -> tuple[float, float]:
-    """Return the start and the end of a disk's sickness. Most last long enough to be noticed."""
+    """Return the start and the end of a sickness or a shortage. Most are long enough to notice."""
     begin_s = rng.uniform(scope.begin_s, min(scope.finish_s, scope.begin_s + scope.onset_s))
     return begin_s, min(begin_s + rng.uniform(1.0, 40.0), scope.finish_s)
 
@@ -229,6 +231,16 @@ def _crash_after_stall(rng: Random, scope: FaultScope) -> list[Action]:
         _fill(node, rng.choice(get_args(Sickness)), begin_s, crash_s + 0.01),
         Kill(nodes=node, torn=torn, at=format_seconds(crash_s), lasting=_for(rng, 0.5, 5.0)),
     ]
+
+
+def _shortage(resource: Resource) -> FaultGenerator:
+    def draw(rng: Random, scope: FaultScope) -> list[Action]:
+        begin_s, finish_s = _stall(rng, scope)
+        at = format_seconds(begin_s)
+        lasting = format_seconds(max(finish_s - begin_s, 0.1))
+        return [Starve(nodes=_some(rng, scope), of=resource, at=at, lasting=lasting)]
+
+    return draw
 
 
 def _rollback(rng: Random, scope: FaultScope) -> list[Action]:
@@ -318,6 +330,21 @@ They are sampled separately from `FAULTS`, so that a seed keeps its other faults
 SICK_DISKS_SHARE = 1 / 4
 """Probability that a seed adds some of `SICK_DISK_FAULTS` to its other faults."""
 
+SHORTAGE_FAULTS: dict[str, Fault] = {
+    fault.name: fault
+    for fault in (
+        Fault("scarce memory", _shortage("memory")),
+        Fault("scarce tasks", _shortage("tasks")),
+    )
+}
+"""The faults under which the kernel harms runs, by name. They are sampled separately too."""
+
+SHORTAGES_SHARE = 1 / 4
+"""Probability that a seed adds some of `SHORTAGE_FAULTS` to its other faults."""
+
+NAMED_FAULTS = FAULTS | SICK_DISK_FAULTS | SHORTAGE_FAULTS
+"""The faults that `sample_faults` can draw, by name."""
+
 ANNOUNCED_OUTAGE = Fault("announced outage", _announced_outage)
 """An outage that its node announces beforehand; sampled separately from `FAULTS`."""
 
@@ -363,6 +390,6 @@ def sample_faults(
     timeline: list[Action] = []
     for name in chosen:
         for _ in range(rounds * rng.choice((1, 1, 2, 3))):
-            timeline += (FAULTS.get(name) or SICK_DISK_FAULTS[name]).draw(rng, scope)
+            timeline += NAMED_FAULTS[name].draw(rng, scope)
             faults[name] += 1
     return faults, timeline

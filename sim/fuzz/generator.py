@@ -78,6 +78,7 @@ from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_fleet_changes, with_residents
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
 from sim.fuzz.shared_work import with_shared_work
+from sim.fuzz.shortages import with_shortages
 from sim.fuzz.sick_disks import with_sick_disks
 from sim.fuzz.silences import SILENCE_SEEDS, silence_scenario
 from sim.fuzz.sky_updates import SkyUpdateScenario
@@ -146,6 +147,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         scenario = with_removal(random_stream(seed, "removals"), scenario)
     if drawn.shape not in ("passes", "lost disk", "silences"):
         scenario = with_sick_disks(random_stream(seed, "sick disks"), scenario, drawn.faults)
+        scenario = with_shortages(random_stream(seed, "shortages"), scenario, drawn.faults)
     if drawn.shape != "passes":  # The duration of a fleet already covers its `fleet_recovery_s`.
         scenario = with_recovery_time(scenario)
     if seed % CLUSTER_FIRST_SEED >= BUDGETS_FIRST_SEED:

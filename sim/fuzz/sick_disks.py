@@ -28,7 +28,7 @@ def with_sick_disks(rng: Random, scenario: Scenario, faults: Counter[str]) -> Sc
     if rng.random() >= SICK_DISKS_SHARE or scenario.liveness is None:
         return scenario
     finish_s = parse_duration(scenario.liveness.at) / SECOND - 1
-    aimed = _aimed_scopes(scenario, finish_s)
+    aimed = aimed_scopes(scenario, finish_s)
     members = tuple(name for name in scenario.members if name not in scenario.node.asleep)
     anywhere = [FaultScope(members, (), FIRST_ONSET_S, finish_s)] if members else aimed
     if not anywhere:
@@ -43,7 +43,7 @@ def with_sick_disks(rng: Random, scenario: Scenario, faults: Counter[str]) -> Sc
     return replace(scenario, method=method, timeline=(*scenario.timeline, *actions))
 
 
-def _aimed_scopes(scenario: Scenario, finish_s: float) -> list[FaultScope]:
+def aimed_scopes(scenario: Scenario, finish_s: float) -> list[FaultScope]:
     """Return a scope for each job and service: the nodes at its ends, in its first seconds."""
     scopes = []
     for work in (*scenario.jobs, *scenario.timeline):

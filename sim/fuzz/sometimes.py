@@ -96,6 +96,7 @@ SOMETIMES = (
     "a disk was called sick: store-locked",
     "a disk was called sick: store-stalled",
     "a node could not start on a sick disk",
+    "the kernel harmed a run",
     "a node came back on an old copy of its database",
     "a blob was refused: store-full",
     "events waited for a node that stood still",

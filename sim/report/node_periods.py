@@ -24,6 +24,7 @@ _ENDED_BY = {
     "partition": ("heal",),
     "disturb": ("calm",),
     "fill-disk": ("clear-disk",),
+    "starve": ("relieve",),
 }
 """The actions that end each lasting fault. A timeline does not show which `skew` ends another."""
 

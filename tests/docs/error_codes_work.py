@@ -271,6 +271,21 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "that is smaller than that.",
             "Raise the limit, or remove temporary files sooner.",
         ),
+        "task-limit": (
+            "The program had more processes and threads than its node allows one run. Children "
+            "that have ended count until their parent waits for them.",
+            "Start fewer at once and wait for them, or raise the node's limit on tasks.",
+        ),
+        "memory-shortage": (
+            "The node ran out of memory, and the kernel may have killed a process of the run. "
+            "The run does not count, and uses no retry.",
+            "Declare the job's memory with `--memory`, so that fewer shards run at once.",
+        ),
+        "task-shortage": (
+            "The node could start no more processes or threads. The run does not count, and uses "
+            "no retry.",
+            "End the program that leaks them, or raise the node's limit on tasks.",
+        ),
         "bad-answers": (
             "The file `$MESHD_ANSWERS` of a service's turn has a wrong number of lines, is too "
             "large, is not UTF-8, or is not a regular file. The turn is discarded.",

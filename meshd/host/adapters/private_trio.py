@@ -1,4 +1,4 @@
-"""The private parts of trio that the simulator needs, and the only module that reaches them.
+"""The private parts of trio that meshd needs, and the only module that reaches them.
 
 trio has no hooks for the order of its tasks, for its threads or for its waits on descriptors.
 `pyproject.toml` therefore gives it an upper bound. Check this module before you raise that bound.

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from meshd.base.intake.text import Document, decode
-from meshd.host.adapters.machine_memory import usable_memory_bytes
+from meshd.host.adapters.control_groups import usable_memory_bytes
 from meshd.host.adapters.user_files import expand_station_files, read_members, read_user_text
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.formats.hypatia import FILES, SATELLITES

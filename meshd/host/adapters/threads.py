@@ -1,13 +1,61 @@
-"""Runs a blocking call in a thread without first yielding to the event loop."""
+"""Runs blocking calls in threads, even while the kernel refuses to start any."""
 
 from __future__ import annotations
 
+import queue
+import threading
 from collections.abc import Callable
-from typing import TypeVar, cast
+from contextlib import suppress
+from typing import Any, TypeVar, cast
 
+import outcome
 import trio
 
+from meshd.host.adapters.private_trio import start_threads_with
+
 T = TypeVar("T")
+
+RESERVED_THREADS = 3
+"""Number of threads that a daemon keeps. One may wait for a commit and one for a blob."""
+
+
+class ThreadReserve:
+    """Threads that take the blocking calls for which the kernel refuses a new thread.
+
+    trio ends a thread after ten idle seconds, and raises `RuntimeError` if it cannot start one.
+    With a reserve, such a call only waits for its turn. That includes the calls of libraries.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: queue.SimpleQueue[tuple[Callable[[], Any], Callable[[Any], object]]]
+        self._waiting = queue.SimpleQueue()
+
+    def install(self) -> None:
+        """Start the reserve's threads, and put it behind every `trio.to_thread` of this process."""
+        with suppress(RuntimeError):  # A smaller reserve is better than no daemon.
+            for _ in range(RESERVED_THREADS):
+                threading.Thread(target=self._serve, name="reserve", daemon=True).start()
+        start_threads_with(self.start)
+
+    def start(
+        self, call: Callable[[], Any], deliver: Callable[[Any], object], name: str | None = None
+    ) -> None:
+        """Do what `trio.lowlevel.start_thread_soon` does, but never fail for lack of a thread."""
+        with suppress(queue.Empty):
+            while True:
+                try:
+                    trio.lowlevel.start_thread_soon(call, deliver, name)
+                except RuntimeError:
+                    self._waiting.put((call, deliver))
+                    return
+                # The reserve may be stuck in long calls, and the kernel grants threads again.
+                call, deliver = self._waiting.get_nowait()
+
+    def _serve(self) -> None:
+        while True:
+            call, deliver = self._waiting.get()
+            deliver(outcome.capture(call))
+            del call, deliver  # They may hold large buffers.
 
 
 async def run_in_thread(call: Callable[..., T], *arguments: object) -> T:

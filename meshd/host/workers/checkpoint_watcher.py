@@ -12,6 +12,7 @@ import trio
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardLogged
 from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
+from meshd.host.adapters.control_groups import kernel_counts
 from meshd.host.workers.child.run_folder import RunFolder
 from meshd.host.workers.sandbox.beneath import open_beneath
 from protocols.errors import MeshError
@@ -42,6 +43,7 @@ class CheckpointWatcher:
         self._due = begun + self._pause_s
         self._last: tuple[int, int, int] | None = None
         """The inode, modification time and size of the last checkpoint copied, or None."""
+        self._counts = kernel_counts() if shard.checkpoint_ns else None
 
     async def poll(self, folder: RunFolder, now: float) -> None:
         """Store the checkpoint in `folder` and post `ShardCheckpointed`, if it is new and due.
@@ -54,6 +56,11 @@ class CheckpointWatcher:
         target = self._blobs.fresh_path()
         try:
             if not await trio.to_thread.run_sync(self._copy, folder, target):
+                return
+            if (counts := kernel_counts()) != self._counts:
+                # The run may have been harmed. If it still runs at the next poll, it was not.
+                self._counts = counts
+                self._last = None
                 return
             cid, size, checksums = await trio.to_thread.run_sync(hash_file, target)
             self._blobs.adopt(target, cid, size, checksums)

@@ -14,10 +14,12 @@ import trio
 
 import meshd
 from meshd.base.python_version import python_version
-from meshd.core import Event, ResidentLogged, ResidentStarted, RunResident, RunShard
+from meshd.core import Event, ResidentLogged, ResidentStarted, RunResident, RunShard, ShardFinished
 from meshd.core.folder_quota import FolderAccount
+from meshd.core.shortage import SHORTAGES
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.disk_space import free_bytes
+from meshd.host.workers.child.passing_errors import shortage_in
 from meshd.host.workers.child.watch import folder_use
 from meshd.host.workers.pipe import LISTENING, STARTED, Assignment, ResidentFiles
 from meshd.host.workers.pool import WorkerPool
@@ -60,7 +62,7 @@ class ResidentProcess:
         """The worker, once it has been sent the command."""
         self._cpu_s = 0.0
         self.code = ""
-        """The error code with which the worker has ended the program, or "" if it has not."""
+        """The code of an end that is not the program's own doing, or "" if there has been none."""
 
     def stop(self) -> None:
         """Have the program sent its stop signal, and killed after `STOP_GRACE_S`."""
@@ -96,25 +98,40 @@ class ResidentProcess:
         return max(0.0, self._cpu_s - before)
 
     async def _run_logged(self, log: LogBatcher, channel: int) -> str:
-        message = ""
+        """Run the program, and return why it has failed once its worker is gone, or ""."""
+        shortages = self._host.pool.shortages
+        watched = shortages.watch_program()
         try:
-            async with AsyncExitStack() as held:
-                with self._until_stop:
-                    lock = await held.enter_async_context(sole_use(self._folder))
-                    mark = mark_of(self._folder)
-                    account = await trio.to_thread.run_sync(self._open_account)
-                    folder = bytes(self._folder)
-                    files = ResidentFiles(folder, mark, log.writer, channel, lock, account)
-                    self._worker = await self._start(held, files, log)
-                    message = await self._await_end(self._worker, log, account)
-                if self._until_stop.cancelled_caught and self._worker is not None:
-                    with trio.move_on_after(STOP_GRACE_S):
-                        await self._worker.stop_command()
+            ended = await self._run_to_end(log, channel)
         except MeshError as error:
-            return f"{error.message} [{error.code}]"
+            ended = ShardFinished("", error.code, error.message)
         except (OSError, psutil.Error) as error:
-            return cannot_run(error)
-        return message
+            if (shortage := shortage_in(error)) is None:
+                return cannot_run(error)
+            ended = ShardFinished("", shortage.code, shortage.message)
+        if self._worker is None or ended.code == "crashed":  # No worker has judged this end.
+            ended = watched.explain(ended)
+        if ended.code in SHORTAGES:
+            ended = shortages.watch_program().blame(ended)
+        if ended.code in ("ok", "command-failed"):
+            return ended.message
+        self.code = ended.code
+        return f"{ended.message} [{ended.code}]"
+
+    async def _run_to_end(self, log: LogBatcher, channel: int) -> ShardFinished:
+        ended = ShardFinished("", "ok")
+        async with AsyncExitStack() as held:
+            with self._until_stop:
+                lock = await held.enter_async_context(sole_use(self._folder))
+                mark = mark_of(self._folder)
+                account = await trio.to_thread.run_sync(self._open_account)
+                files = ResidentFiles(bytes(self._folder), mark, log.writer, channel, lock, account)
+                self._worker = await self._start(held, files, log)
+                ended = await self._await_end(self._worker, log, account)
+            if self._until_stop.cancelled_caught and self._worker is not None:
+                with trio.move_on_after(STOP_GRACE_S):
+                    await self._worker.stop_command()
+        return ended
 
     def _open_account(self) -> FolderAccount:
         order = self._order
@@ -153,17 +170,15 @@ class ResidentProcess:
 
     async def _await_end(
         self, worker: WorkerProcess, log: LogBatcher, account: FolderAccount
-    ) -> str:
+    ) -> ShardFinished:
         while (reply := await worker.receive()).code in (STARTED, LISTENING):
             if reply.code == STARTED:
                 self._host.post(ResidentStarted(self._order.run, account))
-        if reply.code == "command-failed":
-            advice = sandbox_advice(log.last_line(), worker.confinement)
-            return ": ".join(filter(None, (reply.message, log.last_line()))) + advice
-        if reply.code == "ok":
-            return ""
-        self.code = reply.code
-        return f"{reply.message} [{reply.code}]"
+        if reply.code != "command-failed":
+            return reply
+        advice = sandbox_advice(log.last_line(), worker.confinement)
+        message = ": ".join(filter(None, (reply.message, log.last_line())))
+        return replace(reply, message=message + advice)
 
     def _post_log(self, text: str) -> None:
         self._host.post(ResidentLogged(self._order.run, text))

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 import trio
+from msgspec import UNSET, UnsetType
 
 from meshd.base.log_text import decode_excerpt, end_of_characters, log_chunks
 from meshd.base.pauses import STALL_NS, PauseAwareTimer
@@ -26,6 +27,7 @@ from meshd.host.adapters.timeouts import real_now
 from meshd.host.workers.batches import RunBatches
 from meshd.host.workers.checkpoint_watcher import CheckpointWatcher
 from meshd.host.workers.child.limits import out_of_memory
+from meshd.host.workers.child.passing_errors import shortage_in
 from meshd.host.workers.child.run_folder import text_end
 from meshd.host.workers.compiled_modules import CompiledModules
 from meshd.host.workers.host_network import HostNetwork, NetworkUser
@@ -105,6 +107,8 @@ class ShardRun:
     """The worker that runs the program, until the ends of its streams are posted."""
     turn_stderr: str = ""
     """The end of the stderr of a service's turn, once its program has ended."""
+    peak_bytes: int | UnsetType = UNSET
+    """The most that a model or a module was seen to hold, or UNSET before its first sample."""
 
     def tail(self) -> str:
         """Post the program's new log output, and return the ends of what remains unposted."""
@@ -149,7 +153,7 @@ class ShardRun:
             return finished
         except (MeshError, OSError) as error:
             failure = worker_failure(error)
-            return self.ended(failure.code, failure.message)
+            return replace(self.ended(failure.code, failure.message), peak_bytes=self.peak_bytes)
 
     async def _assign(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
         """Verify the blobs that the run will read, send the task, and return the reply."""
@@ -327,9 +331,11 @@ class ShardRun:
         """Return a code and message if the run was stopped or exceeds a limit, or else None."""
         shard = self.shard
         limit.advance(real_now())
-        is_measured = shard.kind != "command" and now >= begun + _CHECK_S / 2
-        if is_measured and await trio.to_thread.run_sync(worker.used_bytes) > shard.memory_bytes:
-            return out_of_memory(shard.memory_bytes)
+        if shard.kind != "command" and now >= begun + _CHECK_S / 2:
+            held_bytes, added_bytes = await trio.to_thread.run_sync(worker.used_bytes)
+            self.peak_bytes = max(self.peak_bytes or 0, held_bytes)
+            if added_bytes > shard.memory_bytes:
+                return out_of_memory(shard.memory_bytes)
         if self.stopped:
             return STOPPED
         if limit.has_expired:
@@ -448,13 +454,11 @@ class ShardRun:
 
 
 def worker_failure(error: MeshError | OSError) -> MeshError:
-    """Convert an OSError, such as running out of file descriptors, to a "crashed" MeshError.
-
-    A MeshError is returned unchanged.
-    """
+    """Convert an OSError to a `Shortage` or a "crashed" MeshError. A MeshError is unchanged."""
     if isinstance(error, MeshError):
         return error
-    return MeshError("crashed", f"the operating system cannot run a worker: {error}")
+    message = f"the operating system cannot run a worker: {error}"
+    return shortage_in(error) or MeshError("crashed", message)
 
 
 def move_by_copy(source: Path, target: Path) -> None:

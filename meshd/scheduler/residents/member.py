@@ -35,6 +35,7 @@ from meshd.core import (
 )
 from meshd.core.commits import WRITE_BARRIER
 from meshd.core.residents import RemoveResident, ResidentView, StopResident
+from meshd.core.shortage import SHORTAGES
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
@@ -134,7 +135,7 @@ class ResidentMember:
         self._booted_at: Instant = 0
         self._sent_at: Instant = 0
         self._is_leaving = False
-        self._crash_loops: list[str] = []
+        self._problems: tuple[tuple[str, str], ...] = ()
 
     # --- queries ----------------------------------------------------------------------------------
 
@@ -419,7 +420,7 @@ class ResidentMember:
                 is_urgent = can_end or isinstance(action, DeleteResidentFolder)
                 (before if is_urgent else after).append(action)
         downloads = [effect for copy in copies for effect in self._fetch(copy, now)]
-        return [*before, *after, *self._find_crash_loops(), *downloads]
+        return [*before, *after, *self._find_problems(), *downloads]
 
     def _record(self, copy: Copy, now: Instant) -> list[Effect]:
         """Report and store what has changed. Output alone is not worth a commit."""
@@ -469,13 +470,18 @@ class ResidentMember:
         missing = self._context.holds.absent(row.cids) if row.is_active else []
         return [BlobWanted(cid, row.origin, wait_ns, owner=OwnerKind.RESIDENT) for cid in missing]
 
-    def _find_crash_loops(self) -> list[Effect]:
-        names = sorted(c.row.name for c in self.copies.values() if c.supervisor.is_crash_looping)
-        if names == self._crash_loops:
+    def _find_problems(self) -> list[Effect]:
+        copies = self.copies.values()
+        found = {}
+        if names := sorted(c.row.name for c in copies if c.supervisor.is_crash_looping):
+            found["resident-crash-loop"] = f"a resident program keeps failing: {', '.join(names)}"
+        for copy in copies:
+            if copy.row.is_active and (code := copy.supervisor.shortage):
+                found[code] = f"{SHORTAGES[code]}, so the resident program {copy.row.name} waits"
+        if tuple(found.items()) == self._problems:
             return []
-        self._crash_loops = names
-        problem = ("resident-crash-loop", f"a resident program keeps failing: {', '.join(names)}")
-        return [ProblemsFound("residents", (problem,) if names else ())]
+        self._problems = tuple(found.items())
+        return [ProblemsFound("residents", self._problems)]
 
     # --- reports ----------------------------------------------------------------------------------
 

@@ -12,6 +12,7 @@ from meshd.base.pauses import PauseAwareTimer
 from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.core.folder_quota import SPACE_CODES
+from meshd.core.shortage import SHORTAGES, TASK_LIMIT
 from meshd.scheduler.residents.bad_letters import suspects_after_failure
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
 from meshd.scheduler.residents.rollback_reason import last_failed_run
@@ -29,6 +30,9 @@ from protocols.types import MINUTE, SECOND, Duration, Instant, PacketId
 
 RESTART_BACKOFF = Backoff(SECOND, 5 * MINUTE)
 """Delay between a program's failure and its restart. Restarts never cease."""
+
+SHORTAGE_BACKOFF = Backoff(SECOND, MINUTE)
+"""Delay before a program is started again that its node's lack of memory or tasks has ended."""
 
 FAILURES_MAX = 3
 """Number of failures after which a version that is not proven is rolled back."""
@@ -98,6 +102,11 @@ class Supervisor:
         self._stall_ns = stall_ns
         self._restart_at: Instant | None = None
         self._is_leaving = False
+        self.shortage = ""
+        """The code of the shortage for whose end the program waits, or "" if it does not."""
+        self._shortages = 0
+        """Number of consecutive runs that a shortage has ended early."""
+        self._has_leaked_tasks = False
         self._effects: list[Effect] = []
         """The effects that the next `review` returns."""
         self._unfinished = ""
@@ -113,7 +122,9 @@ class Supervisor:
             return ResidentState.ORDERED
         if self.process is None or self.process.is_ending:
             return ResidentState.BACKOFF
-        if self.process.started_at is None and (row.failures or row.current == row.proven):
+        if self.process.started_at is None and (
+            row.failures or self.shortage or row.current == row.proven
+        ):
             return ResidentState.BACKOFF  # Its start may wait for the disk, for any length of time.
         if row.is_rejected:
             return ResidentState.ROLLED_BACK
@@ -177,6 +188,7 @@ class Supervisor:
     def on_started(self, process: Process, now: Instant) -> None:
         """Start the timers of a process that has begun to run."""
         process.started_at = now
+        self.shortage = ""
         if process.version != self.row.proven:
             needed_ns = round(process.version.settings.healthy_after_s * SECOND)
             process.proof = PauseAwareTimer(needed_ns - self.row.ran_ns, now, self._stall_ns)
@@ -234,15 +246,32 @@ class Supervisor:
             timer.on_clock_step(by_ns)
 
     def on_ended(self, message: str, now: Instant, code: str = "") -> None:
-        """Record the end of the process. Any end that was not asked for is a failure."""
+        """Record the end of the process, which is a failure unless it was asked for or harmed."""
         self._append(mask_output(self._unfinished, self.row.secrets))
         self._unfinished = ""
-        if self.process and not self.process.is_ending:
+        self.shortage = ""
+        if self.process and not self.process.is_ending and code in SHORTAGES:
+            self._on_shortage(self.process, code, now)
+        elif self.process and not self.process.is_ending:
+            self._has_leaked_tasks = code == TASK_LIMIT
             self._fail(message or "it returned, but a resident program must keep running", now)
             self.row.is_out_of_space |= code in SPACE_CODES
             if code == "disk-full":
                 self.row.account = replace(self.row.account, has_filled_disk=True)
         self.process = None
+
+    def _on_shortage(self, process: Process, code: str, now: Instant) -> None:
+        """Restart a program with backoff. Its trial begins anew, but it has not failed."""
+        if process.started_at is not None and now - process.started_at >= STABLE_NS:
+            self._shortages = 0
+        self.shortage = code
+        self._restart_at = now + SHORTAGE_BACKOFF.delay_ns(self._shortages)
+        self._shortages += 1
+        self.row.is_running = False
+        self.row.ran_ns = 0
+        line = f"[{SHORTAGES[code]}, so the program will start again]\n"
+        if not self.row.log.endswith(line):
+            self._append(line)
 
     def log(self, text: str) -> None:
         """Add a program's output to its log, without its secrets."""
@@ -338,7 +367,8 @@ class Supervisor:
         if row.proven is None or not row.is_trial:
             return False
         # Another try would find the space taken, so it might write nothing and be proven.
-        return (row.failures >= FAILURES_MAX or row.is_out_of_space) and self._can_run(row.proven)
+        is_final = row.is_out_of_space or self._has_leaked_tasks
+        return (row.failures >= FAILURES_MAX or is_final) and self._can_run(row.proven)
 
     def _choose_version(self) -> None:
         row = self.row
@@ -347,6 +377,7 @@ class Supervisor:
         elif row.current and self._should_roll_back():
             number = row.current.number
             why = "for lack of space" if row.is_out_of_space else f"after {row.failures} failures"
+            why = "for its number of tasks" if self._has_leaked_tasks else why
             self._append(f"[version {number} was rolled back {why}]\n")
             note = Note("resident-rolled-back", {"program": row.name, "version": number})
             self._effects.append(note)
@@ -360,6 +391,7 @@ class Supervisor:
         self.row.failures = 0
         self.row.ran_ns = 0
         self.row.is_out_of_space = False
+        self._has_leaked_tasks = False
         self.row.account = replace(self.row.account, has_filled_disk=False)
         self._restart_at = None
 

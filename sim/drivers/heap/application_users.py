@@ -120,6 +120,7 @@ class ApplicationUsers:
             on_tunnel=self._receive,
             on_piped_shard=lambda host, run: self._executor_of(run).work(host, run),
             on_worker_stream=lambda stream, run: self._executor_of(run).accept(stream, run),
+            on_starved=lambda host: self._residents.on_starved(host),
             on_resident=lambda host, incarnation, effect: self._residents.perform(
                 host, incarnation, effect
             ),

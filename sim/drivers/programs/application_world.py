@@ -65,6 +65,8 @@ class Programs(NamedTuple):
     """The handler of the stream that a piped shard opens to its caller."""
     on_resident: Callable[[Host, int, ResidentEffect], None]
     """Starts or ends a user's resident program, for the incarnation of its host that has asked."""
+    on_starved: Callable[[Host], None]
+    """Kills the users' resident programs on a host that has run out of memory."""
 
 
 class WorldApplications:
@@ -123,6 +125,10 @@ class WorldApplications:
     def on_resident(self, host: Host, effect: ResidentEffect) -> None:
         if self._attended:  # Only a client can have started a program that is not modelled.
             self.world.call_after(0, self.programs.on_resident, host, host.incarnation, effect)
+
+    def on_starved(self, host: Host) -> None:
+        if self._attended:
+            self.world.call_after(0, self.programs.on_starved, host)
 
     def _check_interrupt(self) -> None:
         self.loop.check_interrupt()  # A stepped run replaces this callback later.

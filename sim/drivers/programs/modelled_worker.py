@@ -20,6 +20,7 @@ from meshd.apps.serving.model_calls import (
     WriteRows,
 )
 from meshd.apps.serving.model_worker import ModelWorker
+from protocols.errors import MeshError
 from protocols.types import SECOND, Cid, Duration
 from sim.engine.host import Host
 from sim.engine.modelled_models import (
@@ -61,6 +62,9 @@ class _ModelledWorker(ModelWorker):
         self._caches: dict[int, bytes] = {}
 
     async def call(self, call: Call, within_s: float = 0.0) -> Reply:
+        lacking = self._host.kernel.lacking
+        if "memory" in lacking or (lacking and isinstance(call, OpenModel)):
+            raise MeshError("crashed", "the model's worker has ended")
         match call:
             case OpenModel():
                 await trio.sleep(LOADING_S)

@@ -50,7 +50,7 @@ from sim.drivers.programs.sent_modules import RequiredLibraries
 from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.programs.wait_hooks import WAIT_HOOKS
 from sim.engine.host import Host
-from sim.engine.modelled_residents import FolderWatch, ResidentEffect, set_folder_use
+from sim.engine.modelled_residents import FolderWatch, ResidentEffect, harm_resident, set_folder_use
 from sim.engine.random_streams import random_stream
 from sim.scenario.errors import Unsupported
 
@@ -88,6 +88,12 @@ class ResidentProcesses:
                 shutil.rmtree(self._shared.program_data_of(host) / key, ignore_errors=True)
                 set_folder_use(self._shared.world, host, key, None)
 
+    def on_starved(self, host: Host) -> None:
+        """Kill the functions of a host that has run out of memory."""
+        for (name, _), process in list(self._running.items()):
+            if name == host.name:
+                process.harm()
+
 
 class _Process:
     """The stand-in for one process of a resident program, with its files and its node's events."""
@@ -110,7 +116,7 @@ class _Process:
         self._has_ended = False
         self._watch = FolderWatch(shared.world, host, order)
         self._failure: tuple[str, str] | None = None
-        """The message and the code with which the folder's quota has ended the program."""
+        """The message and the code with which the folder's quota or the kernel has ended it."""
         self._files = RunFolder(shared.folder / f"{host.index}.run-{number}")
         self._folder = shared.program_data_of(host) / order.program
         program = NodeProgram(
@@ -144,7 +150,9 @@ class _Process:
             self._run.error = f"its files cannot be prepared: {error}"
             self._on_ended()
             return
-        if self._is_over_quota():
+        if self._host.kernel.lacking:
+            self._failure = harm_resident(self._host)
+        if self._failure or self._is_over_quota():
             self._on_ended()
             return
         variables = self._order.shard.options.env | {
@@ -163,6 +171,11 @@ class _Process:
         self._run.stop_requested.set()
         reason = f"killed {STOP_GRACE_S} s after it was asked to stop"
         self._shared.world.call_after(STOP_GRACE_S * SECOND, self._kill, reason)
+
+    def harm(self) -> None:
+        if self._is_current:
+            self._failure = self._failure or harm_resident(self._host)
+            self._kill("the kernel has killed it")
 
     def _prepare_files(self) -> None:
         self.cleanup.callback(shutil.rmtree, self._files.folder, ignore_errors=True)

@@ -37,6 +37,7 @@ from sim.scenario.actions.faults import (
     Pause,
     Reboot,
     Recover,
+    Relieve,
     Restart,
     Restore,
     RestoreBackup,
@@ -46,6 +47,7 @@ from sim.scenario.actions.faults import (
     ShareCpu,
     Skew,
     Slow,
+    Starve,
     Swallow,
     Tell,
     Wipe,
@@ -128,6 +130,7 @@ __all__ = [
     "Reboot",
     "Recover",
     "RegionalAction",
+    "Relieve",
     "Remove",
     "Renew",
     "Restart",
@@ -150,6 +153,7 @@ __all__ = [
     "Standing",
     "Start",
     "StartResidentAction",
+    "Starve",
     "StopModel",
     "StopResidentAction",
     "StopServiceAction",
@@ -212,6 +216,8 @@ Action: TypeAlias = (
     | FailCommit
     | FillDisk
     | ClearDisk
+    | Starve
+    | Relieve
     | FlipBit
     | Backup
     | RestoreBackup
@@ -253,6 +259,7 @@ TemporaryAction: TypeAlias = (
     | Skew
     | Reboot
     | FillDisk
+    | Starve
     | RestoreBackup
     | Rollback
     | Swallow

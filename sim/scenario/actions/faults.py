@@ -266,6 +266,26 @@ class ClearDisk(NodeAction, frozen=True, kw_only=True, tag="clear-disk"):
     """An action that ends a `fill-disk` fault, so that the nodes can write again."""
 
 
+class Starve(TemporaryNodeAction, frozen=True, kw_only=True, tag="starve"):
+    """A fault that leaves the selected nodes too little memory or too few tasks for any program.
+
+    The kernel harms each running shard, and each new one before its end. The daemons keep running.
+    """
+
+    of: Literal["memory", "tasks"] = "memory"
+    """The resource that is short. Tasks are processes and threads.
+
+    No resident program can start under either, but only a lack of memory ends one that runs.
+    """
+
+    def undo(self) -> Relieve:
+        return Relieve(nodes=self.nodes)
+
+
+class Relieve(NodeAction, frozen=True, kw_only=True, tag="relieve"):
+    """An action that ends the `starve` faults of the selected nodes."""
+
+
 BlobKind: TypeAlias = Literal["any", "file", "program", "result"]
 """The role of the stored blob that a `flip-bit` damages."""
 

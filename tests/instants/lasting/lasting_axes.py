@@ -101,7 +101,13 @@ DISK_FAULTS: dict[str, Keys] = {
 }
 """The faults of a node under which its commits wait, whereas `full` only refuses blobs."""
 
-FAULTS = NODE_FAULTS | LINK_FAULTS | DISK_FAULTS
+SHORTAGES: dict[str, Keys] = {
+    "no-memory": {"do": "starve", "of": "memory"},
+    "no-tasks": {"do": "starve", "of": "tasks"},
+}
+"""The faults of a node under which the kernel harms every run."""
+
+FAULTS = NODE_FAULTS | LINK_FAULTS | DISK_FAULTS | SHORTAGES
 
 
 def _action(do: str, node: str = "a", at_s: float = BEGIN_S, **keys: Any) -> Keys:

@@ -17,6 +17,7 @@ from tests.instants.lasting.lasting_axes import (
     NODE_FAULTS,
     NODES,
     ONSETS,
+    SHORTAGES,
     Keys,
 )
 
@@ -39,6 +40,8 @@ CI_CELLS = (
     "ledger:ring:no-space:a:during:15m",
     "copies:ring:locked:c:before:15m",
     "idle:ring:hung:b:during:15m",
+    "standing:ring:no-memory:b:before:15m",
+    "resident:ring:no-tasks:b:before:15m",
 )
 """The cells that CI runs. They have each feature, mesh and fault at least once."""
 
@@ -46,6 +49,7 @@ MODEL_CELLS = (
     *(f"model:ring:{fault}:b:{onset}:15m" for fault in NODE_FAULTS for onset in ONSETS),
     *(f"model:ring:{fault}:ab:during:15m" for fault in LINK_FAULTS),
     *(f"model:ring:{fault}:b:during:15m" for fault in DISK_FAULTS),
+    *(f"model:ring:{fault}:b:{onset}:15m" for fault in SHORTAGES for onset in ONSETS),
     "model:ring:dead:a:during:15m",
     "model:line:dead:b:before:15m",
     "model:line:full:b:before:15m",

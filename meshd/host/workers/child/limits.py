@@ -63,8 +63,13 @@ def prepare_process() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-        with contextlib.suppress(OSError):
-            Path("/proc/self/oom_score_adj").write_text("500")
+        offer_to_oom_killer()
+
+
+def offer_to_oom_killer() -> None:
+    """Have Linux kill this process or its descendants before the daemon, whatever their sizes."""
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_text("1000")
 
 
 def die_with_parent() -> None:
@@ -125,9 +130,8 @@ def for_command(shard: RunShard) -> dict[int, int]:
     """Return the rlimits for a shard's command, which its subprocesses inherit.
 
     No process can use up its CPU time within the wall-clock limit, so that rlimit only stops one
-    that has outlived its worker. Memory and files are limited by `watch.py`. The number of
-    processes is not limited, because RLIMIT_NPROC counts all of the user's processes, including
-    the daemon.
+    that has outlived its worker. Memory and files are limited by `watch.py`, and tasks by
+    `kernel_watch.py`, because RLIMIT_NPROC counts all of the user's, including the daemon's.
     """
     cores = os.cpu_count() or 1
     return {

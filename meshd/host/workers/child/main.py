@@ -25,6 +25,7 @@ from msgspec import UNSET
 
 from meshd.base.distribution import has_runtime
 from meshd.core import RunShard, ShardFinished
+from meshd.core.shortage import Shortage
 from meshd.host.workers.child import command, limits
 from meshd.host.workers.child.answers import take_answers
 from meshd.host.workers.child.out_files import (
@@ -198,6 +199,7 @@ class Worker:
             assignment.files, shard.options.parts, self._files, assignment.contents or {}
         )
         begun = time.perf_counter_ns()
+        self._control.peak_bytes = None
         try:
             if shard.kind == "onnx":
                 finished = self._run_model(assignment, blobs)
@@ -215,6 +217,8 @@ class Worker:
             finished = ShardFinished(shard.run, error.code, _shortened(error.message))
             if shard.is_turn and isinstance(error, ProgramError):
                 finished = replace(finished, turn_fault=error.fault)
+            if isinstance(error, Shortage) and self._control.peak_bytes is not None:
+                finished = replace(finished, peak_bytes=self._control.peak_bytes)
         except OSError as error:  # a disk error, since malformed inputs raise MeshError
             message = f"a worker cannot read or write: {error}"
             finished = ShardFinished(shard.run, "store-failed", message)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import stat
 import sys
 from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 
@@ -66,6 +68,30 @@ def _parent(pid: str) -> int:
         return int(Path("/proc", pid, "stat").read_bytes().rpartition(b")")[2].split()[1])
     except (OSError, IndexError):
         return -1
+
+
+class ProcessState(NamedTuple):
+    """The facts about a process that show how many tasks it has, and whether any has ended."""
+
+    threads: int
+    deaths: tuple[bool, int]
+    """Whether it is dead or dying, and a number that grows whenever it reaps a child."""
+
+
+_EXITING_FLAGS = 0x404
+"""The flags PF_EXITING and PF_SIGNALED of a Linux task (linux/sched.h)."""
+
+
+def process_states(pids: Iterable[int]) -> dict[int, ProcessState]:
+    """Return the states of those processes that still exist, or nothing without /proc."""
+    states = {}
+    for pid in pids:
+        with contextlib.suppress(OSError, IndexError):  # See proc_pid_stat(5), from field 3 on.
+            fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+            is_killed = int(fields[28]) >> (signal.SIGKILL - 1) & 1
+            is_dying = bool(is_killed or int(fields[6]) & _EXITING_FLAGS)
+            states[pid] = ProcessState(int(fields[17]), (is_dying, int(fields[8])))
+    return states
 
 
 def parents_first(pids: Iterable[int]) -> list[int]:

@@ -177,11 +177,15 @@ class MemoryWatch:
         self._temporary = temporary
         self._due = 0.0
         self._was_above = False
+        self._temporary_bytes = 0
+        self.peak_bytes = 0
+        """The most that the command was seen to hold, with its files in memory."""
 
     def sample(self, pids: Collection[int]) -> None:
         """Raise MeshError "memory-limit" if the processes together hold more than the limit."""
         self.check_temporary_files()
         resident = [resident_bytes(pid) for pid in pids]
+        self.peak_bytes = max(self.peak_bytes, sum(resident) + self._temporary_bytes)
         if sum(resident) <= self._bytes_max:
             self._was_above = False
             return
@@ -207,13 +211,16 @@ class MemoryWatch:
             return
         space = os.fstatvfs(self._temporary)
         content = (space.f_blocks - space.f_bfree) * space.f_frsize
-        if content + (space.f_files - space.f_ffree) * FILE_BYTES > self._bytes_max:
+        self._temporary_bytes = content + (space.f_files - space.f_ffree) * FILE_BYTES
+        self.peak_bytes = max(self.peak_bytes, self._temporary_bytes)
+        if self._temporary_bytes > self._bytes_max:
             code, message = limits.out_of_memory(self._bytes_max)
             advice = "its files in /tmp and /dev/shm are in memory, whereas $TMPDIR is on the disk"
             raise MeshError(code, f"{message}; {advice}")
 
     def check_process(self, size: int) -> None:
         """Raise MeshError "memory-limit" if one process that held `size` bytes broke the limit."""
+        self.peak_bytes = max(self.peak_bytes, size)
         if size > self._bytes_max:
             raise MeshError(*limits.out_of_memory(self._bytes_max))
 

@@ -14,6 +14,7 @@ import threading
 from collections.abc import Iterable
 from contextlib import suppress
 
+from meshd.core.shortage import TASK_SHORTAGE, Shortage
 from meshd.host.workers.sandbox.opened import READ, REQUEST_BYTES_MAX, WRITE
 
 _FLAGS = {READ: os.O_RDONLY, WRITE: os.O_WRONLY | os.O_CREAT | os.O_TRUNC}
@@ -30,7 +31,12 @@ class FileBroker:
     def connect(self) -> socket.socket:
         """Return a socket for a new worker, which is served until its last copy is closed."""
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        threading.Thread(target=self._serve, args=(ours,), name="broker", daemon=True).start()
+        try:
+            threading.Thread(target=self._serve, args=(ours,), name="broker", daemon=True).start()
+        except RuntimeError:
+            ours.close()
+            theirs.close()
+            raise Shortage(TASK_SHORTAGE) from None
         return theirs
 
     def allow(self, readable: Iterable[str] = (), writable: Iterable[str] = ()) -> None:

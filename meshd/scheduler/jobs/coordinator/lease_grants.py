@@ -16,6 +16,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
+from meshd.core.shortage import SHORTAGES
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator import offers, returning_holders, stages
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
@@ -423,7 +424,11 @@ class LeaseGrants:
         for cid in booking.brought if booking and phase is Phase.OFFERED else ():
             self._context.blob_holders.discard(cid, node)
         cause = Cause.RETURNED if phase is Phase.HELD else Cause.DECLINED
-        job.set_back(decline.shard, Setback(cause, node, decline.code, decline.until))
+        until = decline.until
+        if cause is Cause.RETURNED and decline.code in SHORTAGES:
+            cause = Cause.SHORTAGE
+            until = now
+        job.set_back(decline.shard, Setback(cause, node, decline.code, until))
         return self.reclaim(job, decline.shard, decline.code, now)
 
     def on_accept(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> list[Effect]:

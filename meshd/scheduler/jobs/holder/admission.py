@@ -9,6 +9,7 @@ from typing import NamedTuple
 from meshd.cluster.own_disk import OwnDisk
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
+from meshd.scheduler.jobs.holder.run_window import RunWindow
 from meshd.scheduler.jobs.ownership import trusts_others
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.slot_plan import Size
@@ -95,6 +96,7 @@ class ShardAdmission:
         self._schedule = schedule
         self._disk = disk
         self.is_draining = False
+        self.window = RunWindow(policy.slots)
 
     @property
     def closure(self) -> str:
@@ -112,7 +114,9 @@ class ShardAdmission:
             return AdmissionResult("too-few-slots")
         if policy.is_memory_configured and policy.is_exceeded_by(declared):
             return AdmissionResult("too-little-memory")
-        _, waiting = self._schedule.view()
+        running, waiting = self._schedule.view()
+        if code := self.window.refusal(len(running) + len(waiting)):
+            return AdmissionResult(code)
         if over_quota := self._decide_over_quota(scheduler, task):
             return over_quota
         busy = self._schedule.running + len(waiting)

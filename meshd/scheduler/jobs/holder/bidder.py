@@ -29,7 +29,7 @@ STALE_LOAD = (-1, 0.0)
 """The cache key that makes a node compute its load again, because no schedule has it."""
 
 NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
-"""The load beacon of a draining or sick node. It has no slots, so that no work is offered."""
+"""The load beacon of a draining, sick or starved node. It has no slots, so it is offered none."""
 
 REPORTED_WAIT_MAX_NS = NEVER_NS // 4
 """Longest wait that a node reports. A slow node's queue may exceed what a message can hold."""
@@ -112,18 +112,20 @@ class Bidder(Generic[Key]):
 
     def current_load(self, now: Instant) -> Beacon:
         """Return the node's load. The queue wait is recomputed only after a change."""
-        if self._admission.closure:
+        window = self._admission.window
+        if self._admission.closure or window.is_closed:
             return NO_WORK
         speed, power = self.refresh(now)
         slots = self._policy.slots
         schedule = self._schedule
-        if not (self.replica_slots or schedule.room.slots < slots or schedule.waiting):
+        unusable = self.replica_slots + slots - window.size
+        if not (unusable or schedule.room.slots < slots or schedule.waiting):
             return replace(self._idle, speed=speed, power=power) if power else self._idle
         if (changed_at := self._changed_at) is not None:
             self._changed_at = None
             self._load = Beacon(
                 slots=slots,
-                running=min(slots, schedule.running + round(self.replica_slots)),
+                running=min(slots, schedule.running + round(unusable)),
                 queued=schedule.waiting,
                 wait_ns=min(schedule.wait_ns(changed_at), REPORTED_WAIT_MAX_NS),
                 speed=speed,
@@ -188,6 +190,8 @@ class Bidder(Generic[Key]):
     def free_slots(self, now: Instant) -> int:
         """Return the number of slots that are free and have power for another node's shard."""
         if self._schedule.room.slots <= self._schedule.waiting or not self._policy.remote:
+            return 0
+        if self._admission.window.code:
             return 0
         load = self.current_load(now)
         lacks_power = load.power is not None and load.power.begins_at > now

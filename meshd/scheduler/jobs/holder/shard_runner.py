@@ -29,6 +29,7 @@ from meshd.core import (
     ShardLogged,
     StopShard,
 )
+from meshd.core.shortage import SHORTAGES
 from meshd.core.storage import DAMAGED, STORE_FAILED
 from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
@@ -139,6 +140,7 @@ class ShardRunner:
         self.schedule = SlotSchedule[Lease](policy.slots, policy.speed, policy.memory_mb)
         self._disk = context.cluster.own_disk
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule, self._disk)
+        self._window = self.admission.window
         self.recalls = Recalls(self.admission, self.held)
         self.beside = BesideCommands(context, policy, trust, self.held)
         self._runs: dict[str, HeldShard] = {}
@@ -182,6 +184,7 @@ class ShardRunner:
             self._reports.accept_at,
             self.schedule.look_at,
             self.beside.review_at,
+            self._window.next_deadline(),
             self.supply.next_deadline(),
         )
 
@@ -485,11 +488,33 @@ class ShardRunner:
                 self.schedule.mark_stopped(event.run)
                 effects += self._start(now)
             return effects
+        if event.code in SHORTAGES and not shard.is_beside:
+            return self._on_shortage(shard, event.code, now)
         reports = self._finish(shard, event, now)
+        if self._window.code and not (shard.is_beside or shard.is_recall):
+            self._window.on_run_ended(now)
+            reports += self._on_window_changed()
         shard.publishes = event.to_publish is not UNSET
         self._blobs.update(shard)
         # If this node coordinates the job, a report may stop the next run, so that starts first.
         return [*self._start(now), *reports]
+
+    def _on_shortage(self, shard: HeldShard, code: str, now: Instant) -> list[Effect]:
+        """Hand back a run that does not count, and the queue for which the node has no room now."""
+        del self._runs[shard.run]
+        shard.state = RunState.QUEUED
+        self.supply.end(shard.run, now)
+        self.schedule.end(shard.lease)
+        running, waiting = self.schedule.view()
+        self._window.on_shortage(code, len(running), now)
+        excess = list(waiting)[self._window.size :]
+        leases = (*excess, shard.lease)
+        returned = [effect for lease in leases for effect in self._hand_back(lease, code, now)]
+        return [*self._start(now), *self._on_window_changed(), *returned]
+
+    def _on_window_changed(self) -> list[Effect]:
+        self.bidder.invalidate_load()
+        return [self._window.problems()]
 
     def on_log(self, event: ShardLogged, now: Instant) -> list[Effect]:
         """Forward a running shard's log output to its coordinator, or keep a stopped one's."""
@@ -533,6 +558,9 @@ class ShardRunner:
             for run in self.supply.over_budget(now):
                 effects += self._hand_back(self._runs[run].lease, self.supply.shortage, now)
         is_slot_free = look_at is not None and look_at <= now
+        if self._window.wake(now, is_idle=not self.schedule.running):
+            effects += self._on_window_changed()
+            is_slot_free = True
         return effects + (self._start(now) if ended or is_power_due or is_slot_free else [])
 
     def on_clock_jump(self, by_ns: Duration) -> None:
@@ -699,6 +727,8 @@ class ShardRunner:
         shard = self.held[lease]
         if shard.run in self._runs or shard.run in self.schedule.stopping:
             return False  # Workers could not tell the two runs apart.
+        if len(self.schedule.view()[0]) >= self._window.size:
+            return False
         speed = self.supply.begin(shard.run, shard.run_ns, now, shard.offer.limits.slots)
         shard.speed = speed or shard.speed
         if speed is None:

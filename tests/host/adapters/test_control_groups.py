@@ -7,7 +7,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from meshd.host.adapters.machine_memory import usable_memory_bytes
+from meshd.host.adapters.control_groups import usable_memory_bytes
 from meshd.host.config import load_config
 from protocols.errors import InputError
 

@@ -1,0 +1,91 @@
+"""Decides whether a failed run has met a shortage of its node, or has caused that itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+from msgspec import UNSET
+
+from meshd.core import ShardFinished
+from meshd.core.shortage import (
+    MEMORY_SHORTAGE,
+    SHORTAGES,
+    TASK_LIMIT,
+    TASK_SHORTAGE,
+    KernelCounts,
+    MemoryUse,
+    exceeds_node,
+    shortage_between,
+    tasks_per_run,
+    too_many_tasks,
+)
+from meshd.host.adapters.control_groups import kernel_counts, memory_use, task_room
+
+START_TASKS = 4
+"""Number of free tasks below which their lack explains a failure. RLIMIT_NPROC has no counter."""
+
+_OWN_OUTCOMES = (
+    *("ok", "stopped", "memory-limit", "output-limit", "scratch-limit"),
+    *("open-files-limit", "fuel-limit", TASK_LIMIT),
+)
+"""The outcomes that stand, whatever the kernel has done meanwhile. Workers check a success."""
+
+
+@dataclass(slots=True, eq=False)
+class WatchedRun:
+    """The circumstances of one run, by which its failure is judged."""
+
+    memory_at_start: MemoryUse
+    """The node's memory when its daemon started."""
+    counts: KernelCounts
+    """The kernel's counters when the run began."""
+    is_alone: bool
+    """Whether no other shard has run at the same time."""
+
+    def explain(self, finished: ShardFinished) -> ShardFinished:
+        """Return a run's end with the code of a shortage, if one may have made the run fail.
+
+        This covers all that fails outside a command: a worker, a compiler or an installer.
+        """
+        if finished.code in _OWN_OUTCOMES or finished.code in SHORTAGES:
+            return finished
+        code = shortage_between(self.counts, kernel_counts())
+        if not code and task_room().free < START_TASKS:
+            code = TASK_SHORTAGE
+        return replace(finished, code=code, message=SHORTAGES[code]) if code else finished
+
+    def blame(self, finished: ShardFinished) -> ShardFinished:
+        """Turn a shortage into a failure if the run can never fit. Its processes must be gone."""
+        error = None
+        if finished.code == MEMORY_SHORTAGE and self.is_alone:
+            error = exceeds_node(finished.peak_bytes or 0, self.memory_at_start, memory_use())
+        elif finished.code == TASK_SHORTAGE and self.is_alone and finished.peak_bytes is not UNSET:
+            capacity, free = task_room()
+            error = too_many_tasks(capacity) if free >= tasks_per_run(capacity) else None
+        return replace(finished, code=error.code, message=error.message) if error else finished
+
+
+class ShortageJudge:
+    """Follows which runs of one pool overlap."""
+
+    def __init__(self) -> None:
+        self._memory_at_start = memory_use()
+        self._shards: set[WatchedRun] = set()
+
+    @contextmanager
+    def watch_shard(self) -> Iterator[WatchedRun]:
+        """Watch a run that holds a slot."""
+        run = self.watch_program()
+        for other in self._shards:
+            other.is_alone = False
+        self._shards.add(run)
+        try:
+            yield run
+        finally:
+            self._shards.remove(run)
+
+    def watch_program(self) -> WatchedRun:
+        """Begin to watch a run that holds no slot. It is alone if no shard runs at present."""
+        return WatchedRun(self._memory_at_start, kernel_counts(), not self._shards)
