@@ -180,6 +180,7 @@ async def _main(
     shared = replace(DaemonEnvironment.for_config(config), standalone=True, laboratory=laboratory)
     with working("meshd: reading the sky"):
         daemon = Daemon(home, config, shared, restarter=restarter)
+    daemon.follows_clock_reset = reset is not None
     if (home / STORE).exists() and not (home / "identity.key").exists():
         tell(
             f"meshd: warning: {home / 'identity.key'} is missing: this daemon gets a new id, and "

@@ -1,4 +1,4 @@
-"""Prints the table of roles and disk faults, with the times of real daemons and of the simulator.
+"""Prints the table of roles and faults, with the times of real daemons and of the simulator.
 
 Run `python -m tests.sick_disks` as root. It exits with 1 if an outcome is not the promised one.
 """
@@ -27,7 +27,7 @@ from tests.user_data import isolate_user_data
 
 LEGEND = """\
 Each cell gives the seconds until the work ended, on daemons and (in the simulator).
-After "+" come the seconds from the repair of the disk until the daemon did its part again."""
+After "+" come the seconds from the end of the fault until the daemon did its part again."""
 """The text below the tables."""
 
 
@@ -37,11 +37,15 @@ def main() -> int:
     known = [*ROLES, *SLOW_ROWS]
     parser.add_argument("rows", nargs="*", help=f"any of {', '.join(known)}; by default all")
     parser.add_argument("--at-once", type=int, default=2, help="number of cells that run at once")
+    parser.add_argument("--fault", action="append", help="only this column; may be repeated")
     arguments = parser.parse_args()
     if unknown := set(arguments.rows) - set(known):
         parser.error(f"there is no row {min(unknown)}; choose from {', '.join(known)}")
     rows = list(dict.fromkeys(arguments.rows or known))
     cells = [(row, column) for row in rows for column in columns_of(row)]
+    cells = [cell for cell in cells if not arguments.fault or cell[1] in arguments.fault]
+    if not cells:
+        parser.error(f"these rows have no such fault; choose from dead, {', '.join(PROBLEMS)}")
     texts: dict[Cell, str] = {}
     is_kept = True
     progress = Console(stderr=True, markup=False, highlight=False)

@@ -19,7 +19,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.cli.conftest import meshd
-from tests.sick_disks.testbeds import RealTestbed
+from tests.control_groups import NoGroupsError, control_group
+from tests.sick_disks.testbeds import SCARCE, RealTestbed
 from tests.sick_disks.trials import Outcome, run_cell
 
 Cell = tuple[str, str]
@@ -33,19 +34,20 @@ HERE = Path(__file__).parent
 
 
 class UnavailableError(Exception):
-    """This machine cannot give daemons a sick disk."""
+    """This machine cannot give daemons a sick disk or a shortage."""
 
 
 def run_on_daemons(cells: Sequence[Cell], at_once: int = 1) -> Iterator[tuple[Cell, Outcome]]:
     """Yield the outcome of each cell as soon as it has ended.
 
     Raises:
-        UnavailableError: If no tmpfs can be mounted, or the library cannot be compiled.
+        UnavailableError: If no tmpfs, library or control group can be made.
     """
     with TemporaryDirectory(prefix="disks-") as folder:
         library = f"{folder}/slow_fsync.so"
         _require("mount a tmpfs", *ISOLATED, "mount", "-t", "tmpfs", "none", folder)
         _require("compile C", "cc", "-shared", "-fPIC", "-o", library, f"{HERE}/slow_fsync.c")
+        _require_groups({SCARCE[column] for _, column in cells if column in SCARCE})
         # The shell is the first process of the namespace, and reaps the daemons that are killed.
         command = [*ISOLATED, "sh", "-c", '"$@"; exit', "sh", sys.executable, "-m", __name__]
         with subprocess.Popen(
@@ -71,6 +73,15 @@ def _require(purpose: str, *command: str) -> None:
     run = subprocess.run(command, capture_output=True, text=True, check=False)
     if run.returncode:
         raise UnavailableError(f"cannot {purpose}: {run.stderr.strip()}")
+
+
+def _require_groups(controllers: set[str]) -> None:
+    try:
+        for controller in controllers:
+            with control_group(controller):
+                pass
+    except NoGroupsError as error:
+        raise UnavailableError(str(error)) from None
 
 
 def _run_in_child(at_once: int, cells: list[Cell]) -> None:

@@ -1,4 +1,4 @@
-"""Two small meshes with one interface, whose disks can fail: real daemons and simulated nodes."""
+"""Two small meshes with one interface, whose nodes can suffer: real daemons and simulated nodes."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import os
 import signal
 import sqlite3
 import subprocess
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from tempfile import TemporaryDirectory
 from meshd.client import Mesh, MeshError
 from sim import Simulation
 from tests.cli.conftest import up
+from tests.control_groups import ControlGroup, control_group
 from tests.patience import Patience
 
 Links = tuple[str, ...]
@@ -32,6 +34,18 @@ POLL_S = 0.5
 
 DISK_SIZE = "40m"
 """Size of the tmpfs that holds each daemon's home."""
+
+SCARCE = {"memory": "memory", "tasks": "pids"}
+"""The resources that the victim can lack, each with the controller that limits it."""
+
+AHEAD_S = {"+5m": 300, "+1h": 3600}
+"""The faults of the victim's clock, each with the seconds by which it is ahead."""
+
+GROUP_BYTES = 256 << 20
+"""Memory that a victim gets beyond what its daemon holds from its start."""
+
+SPARE_BYTES = 16 << 20
+"""Part of that memory which the hog leaves. A worker needs more."""
 
 
 class Testbed(ABC):
@@ -67,11 +81,11 @@ class Testbed(ABC):
 
     @abstractmethod
     def strike(self, fault: str) -> None:
-        """Make the victim "dead", or give it a disk that is "full", is "locked" or "hangs"."""
+        """Make the victim "dead", or give it a fault of its disk, of `SCARCE` or of `AHEAD_S`."""
 
     @abstractmethod
     def mend(self) -> None:
-        """End the fault of the victim's disk, without touching its node."""
+        """End the victim's fault, without touching its node."""
 
     def wait_until(self, condition: Callable[[], object], within_s: float = WITHIN_S) -> bool:
         """Return whether the condition comes to hold. One that raises `MeshError` is retried."""
@@ -113,17 +127,21 @@ class RealTestbed(Testbed):
         self._folder = folder
         self._pids: dict[str, int] = {}
         self._fault = ExitStack()
+        self._groups: dict[str, ControlGroup] = {}
         self.gate = f"until [ -e {folder}/open ]; do sleep 0.2; done"
 
     @classmethod
     @contextmanager
-    def start(cls, links: Links, fsync_s: float = 0) -> Iterator[RealTestbed]:
-        """Start and link the daemons, and then make each of their fsyncs take `fsync_s`."""
+    def start(cls, links: Links, fsync_s: float = 0, fault: str = "") -> Iterator[RealTestbed]:
+        """Start and link daemons that can suffer a fault. Their fsyncs then take `fsync_s`."""
         with ExitStack() as cleanup:
             testbed = cls(links, Path(cleanup.enter_context(TemporaryDirectory(prefix="sick-"))))
-            cleanup.callback(testbed.mend)
             for name in testbed.names:
                 testbed._start_daemon(name, cleanup)
+                if fault in SCARCE:
+                    testbed._groups[name] = cleanup.enter_context(control_group(SCARCE[fault]))
+                    testbed._groups[name].add(testbed._pids[name])
+            cleanup.callback(testbed.mend)
             for one, other in links:
                 testbed[one].connect(testbed[other].status()["addresses"][0])
             testbed.wait_for_members()
@@ -138,7 +156,9 @@ class RealTestbed(Testbed):
         subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", home], check=True)
         cleanup.callback(subprocess.run, ["umount", "--lazy", home], check=True)
         flags = ("--name", name, "--allow-command", "--slots", "1", "--share", str(self._folder))
-        up(home, *flags, FSYNC_DELAY_FILE=str(self._delay_file(name)))
+        clock = self._folder / f"{name}.clock"
+        clock.write_bytes(bytes(8))
+        up(home, *flags, FSYNC_DELAY_FILE=str(self._delay_file(name)), CLOCK_AHEAD_FILE=str(clock))
         self._pids[name] = self[name].status()["pid"]
         cleanup.callback(self._kill, name)
 
@@ -179,6 +199,20 @@ class RealTestbed(Testbed):
             case "hangs":
                 self._delay_file(self.victim).write_text(str(math.inf))
                 self._fault.callback(self._delay_file(self.victim).unlink)
+            case "memory":
+                group = self._groups[self.victim]
+                group.limit(GROUP_BYTES)
+                self._fault.enter_context(group.hog(GROUP_BYTES - SPARE_BYTES))
+            case "tasks":  # The daemon is refused every new thread, too.
+                self._groups[self.victim].limit(1)
+                self._fault.callback(self._groups[self.victim].limit, 1000)
+            case _:
+                self._set_clock(AHEAD_S[fault])
+                self._fault.callback(self._set_clock, 0)
+
+    def _set_clock(self, ahead_s: int) -> None:
+        with (self._folder / f"{self.victim}.clock").open("r+b") as clock:
+            clock.write(ahead_s.to_bytes(8, sys.byteorder))
 
     def mend(self) -> None:
         self._fault.close()
@@ -201,10 +235,11 @@ class SimulatedTestbed(Testbed):
     def __init__(self, links: Links, simulation: Simulation) -> None:
         super().__init__(links)
         self._simulation = simulation
+        self._remedy: dict[str, str] = {}
 
     @classmethod
     @contextmanager
-    def start(cls, links: Links, fsync_s: float = 0) -> Iterator[SimulatedTestbed]:
+    def start(cls, links: Links, fsync_s: float = 0, fault: str = "") -> Iterator[SimulatedTestbed]:
         """Start nodes whose commits take `fsync_s`, and let them meet."""
         scenario = {
             "members": sorted(set("".join(links))),
@@ -236,8 +271,15 @@ class SimulatedTestbed(Testbed):
     def strike(self, fault: str) -> None:
         if fault == "dead":
             self._simulation.kill(self.victim)
+        elif fault in SCARCE:
+            self._simulation.do("starve", nodes=self.victim, of=fault)
+            self._remedy = {"do": "relieve"}
+        elif fault in AHEAD_S:
+            self._simulation.do("skew", nodes=self.victim, by=f"{AHEAD_S[fault]}s")
+            self._remedy = {"do": "skew", "by": "0s"}
         else:
             self._simulation.do("fill-disk", nodes=self.victim, how=fault)
+            self._remedy = {"do": "clear-disk"}
 
     def mend(self) -> None:
-        self._simulation.do("clear-disk", nodes=self.victim)
+        self._simulation.do(self._remedy.pop("do"), nodes=self.victim, **self._remedy)

@@ -14,10 +14,18 @@ from tests.sick_disks.roles import (
     is_completed,
     start_ledger,
 )
-from tests.sick_disks.testbeds import RealTestbed, SimulatedTestbed, Testbed
+from tests.sick_disks.testbeds import AHEAD_S, SCARCE, RealTestbed, SimulatedTestbed, Testbed
 
-PROBLEMS = {"full": "disk-full", "locked": "store-locked", "hangs": "store-stalled"}
+DISK_PROBLEMS = {"full": "disk-full", "locked": "store-locked", "hangs": "store-stalled"}
 """The faults of a disk, each with the problem that other nodes should show for it."""
+
+PROBLEMS = {
+    **DISK_PROBLEMS,
+    "memory": "memory-shortage",
+    "tasks": "task-shortage",
+    **dict.fromkeys(AHEAD_S, "clock-wrong"),
+}
+"""The same for all faults of the victim."""
 
 SLOW_ROWS = ("slow", "slowing")
 """The rows in which all disks are slow: since well before the work begins, or only just before.
@@ -45,9 +53,9 @@ class Outcome:
     work: str
     """Whether the work was "done", still "waits", or was "refused" with the cause."""
     problems: list[str] = field(default_factory=list)
-    """The problems of disks that other nodes showed."""
+    """The problems of the victim that other nodes showed."""
     has_recovered: bool = True
-    """Whether the victim did its part again, and showed no problem, after its disk was mended."""
+    """Whether the victim did its part again, and showed no problem, after it was mended."""
     repeated_shards: int = 0
     """The number of shards that were offered again. It is counted on slow disks only."""
     work_s: float = field(default=0, compare=False)
@@ -62,11 +70,17 @@ def columns_of(row: str) -> tuple[str, ...]:
     return ("dead", *PROBLEMS) if ROLES[row].promise == "done" else tuple(PROBLEMS)
 
 
+def promise_of(row: str, fault: str) -> str:
+    """Return what becomes of a role's work. A sink needs its disk and its clock, but no worker."""
+    is_needed = fault in DISK_PROBLEMS or (row == "sink" and fault in AHEAD_S)
+    return ROLES[row].promise if is_needed else "done"
+
+
 def promised_outcome(row: str, column: str) -> Outcome:
     """Return the outcome that the promises require of a cell."""
     if row in SLOW_ROWS or column == "dead":
         return Outcome("done")
-    return Outcome(ROLES[row].promise, [PROBLEMS[column]])
+    return Outcome(promise_of(row, column), [PROBLEMS[column]])
 
 
 def run_cell(kind: type[RealTestbed | SimulatedTestbed], row: str, column: str) -> Outcome:
@@ -77,14 +91,14 @@ def run_cell(kind: type[RealTestbed | SimulatedTestbed], row: str, column: str) 
                 _use_all_disks(testbed, int(column))
             return _work_on_slow_disks(testbed)
     role = ROLES[row]
-    with kind.start(role.links) as testbed:
+    with kind.start(role.links, fault=column) as testbed:
         testbed.victim = "v"
         work = role.begin(testbed)
-        return _suffer(testbed, work, column, should_wait=role.promise == "waits")
+        return _suffer(testbed, work, column, should_wait=promise_of(row, column) == "waits")
 
 
 def _suffer(testbed: Testbed, work: Work, fault: str, should_wait: bool) -> Outcome:
-    """Strike the victim and watch the work. Then mend its disk, and watch it recover."""
+    """Strike the victim and watch the work. Then mend it, and watch it recover."""
     testbed.strike(fault)
     testbed.open_gate()
     struck_s = testbed.now_s()
@@ -99,13 +113,15 @@ def _suffer(testbed: Testbed, work: Work, fault: str, should_wait: bool) -> Outc
     # A node that does not write cannot notice its disk, so give it something to store.
     sender = testbed[min(set(testbed.names) - {testbed.victim})]
     sender.send(testbed.victim, b"store this", port="other", wait=False)
-    testbed.wait_until(lambda: _disk_problems(testbed, testbed.victim))
-    problems = _disk_problems(testbed, testbed.victim)
+    if fault in SCARCE:  # Likewise, it notices a shortage only when it runs something.
+        sender.submit(gated_job(testbed, testbed.victim))
+    testbed.wait_until(lambda: _problems(testbed, testbed.victim))
+    problems = _problems(testbed, testbed.victim)
 
     testbed.mend()
     mended_s = testbed.now_s()
     has_recovered = testbed.wait_until(
-        lambda: not _disk_problems(testbed, testbed.victim) and work.has_recovered()
+        lambda: not _problems(testbed, testbed.victim) and work.has_recovered()
     )
     recovery_s = testbed.now_s() - mended_s
     return Outcome(result, problems, has_recovered, 0, work_s, recovery_s, testbed.last_error)
@@ -119,7 +135,7 @@ def _watch(testbed: Testbed, work: Work, should_wait: bool) -> bool:
     return bool(work.is_done())
 
 
-def _disk_problems(testbed: Testbed, name: str) -> list[str]:
+def _problems(testbed: Testbed, name: str) -> list[str]:
     return [code for code in testbed.problems(name) if code in PROBLEMS.values()]
 
 
@@ -139,7 +155,7 @@ def _work_on_slow_disks(testbed: Testbed) -> Outcome:
     def achieve(condition) -> bool:
         def look() -> bool:
             for name in testbed.names:
-                problems.update(_disk_problems(testbed, name))
+                problems.update(_problems(testbed, name))
             return condition()
 
         return testbed.wait_until(look, SLOW_WITHIN_S)

@@ -25,6 +25,7 @@ from meshd.apps.serving.openai_requests import NO_EFFECT
 from meshd.apps.serving.schema import FrameAnswer, FramesRequest
 from meshd.apps.serving.worker.tensors import unpack_tensors
 from meshd.daemon.api.http import cancel_on_disconnect
+from meshd.daemon.api.json_size import check_json_size
 from meshd.daemon.tasks import task_group
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MALFORMED, InputError, MeshError
@@ -83,6 +84,7 @@ class _Request(msgspec.Struct):
 
 def _parse_request(body: bytes) -> _Request:
     """Decode a request, and refuse any unsupported field that may affect its vectors."""
+    check_json_size(body)
     try:
         fields = msgspec.json.decode(body, type=dict[str, Any])
         request = msgspec.convert(fields, _Request)

@@ -19,6 +19,7 @@ from meshd.apps.serving.chat import Prompt, Question
 from meshd.apps.serving.logic.generation import SamplingParameters
 from meshd.apps.serving.logic.grammar import CallableTool, OutputRules
 from meshd.apps.serving.model_calls import EncodeChat
+from meshd.daemon.api.json_size import check_json_size
 from protocols.errors import MALFORMED, InputError
 from protocols.serve import TokenId
 
@@ -297,6 +298,7 @@ def parse_request(body: bytes, kind: type[Request]) -> Request:
         InputError: "bad-request" if the body is malformed, or if it has an unsupported field that
             cannot be ignored. At `/v1/completions`, that is any field that may affect the answer.
     """
+    check_json_size(body)
     try:
         fields = msgspec.json.decode(body, type=dict[str, Any])
         ignored = _remove_unusable(fields) if kind is ChatRequest else {}

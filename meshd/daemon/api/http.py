@@ -19,6 +19,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
+from meshd.daemon.api.json_size import check_json_size
 from meshd.host.adapters.terminal import print_status
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 
@@ -172,8 +173,10 @@ def parse_json(data: bytes, kind: type[T]) -> T:
     """Decode a JSON request body as the given type, treating an empty body as `{}`.
 
     Raises:
-        InputError: "bad-request" if the body is malformed or does not match the type.
+        InputError: "bad-request" if the body is malformed or does not match the type, or
+            "body-too-large" if it has too many values.
     """
+    check_json_size(data)
     try:
         return msgspec.json.decode(data or b"{}", type=kind)
     except MALFORMED as error:
@@ -186,13 +189,13 @@ async def read_body(chunks: AsyncIterator[bytes]) -> bytes:
     Raises:
         InputError: "body-too-large" if it exceeds `BODY_BYTES_MAX`.
     """
-    data = b""
+    data = bytearray()
     async for chunk in chunks:
         data += chunk
         if len(data) > BODY_BYTES_MAX:
             message = f"the request's body is larger than {BODY_BYTES_MAX} bytes"
             raise InputError("body-too-large", message)
-    return data
+    return bytes(data)
 
 
 async def discard(chunks: AsyncIterator[bytes]) -> None:

@@ -23,6 +23,7 @@ from meshd.node.requests.job_cancellation import describe_end
 from meshd.node.requests.job_following import diagnose_following
 from meshd.node.requests.job_inspection import RESUBMIT
 from meshd.node.requests.job_lookup import check_not_expired, find_results
+from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.states import (
     JOB_ROW,
@@ -30,6 +31,7 @@ from meshd.scheduler.jobs.states import (
     JobView,
     ResultRow,
 )
+from meshd.scheduler.replication.raft import HEAD_KEY
 from protocols.errors import MeshError, NotFound
 from protocols.types import Cid, JobId
 
@@ -82,16 +84,17 @@ class JobResults:
     async def await_stored_end(self, view: JobView) -> None:
         """Wait until a crash can no longer take back the end that a view shows, if it shows one.
 
-        A coordinator without other guardians ends a job in memory, ahead of its disk.
+        A node learns of a job's end in memory, ahead of its disk, and may restart out of contact.
 
         Raises:
             MeshError: "not-stored" if the end cannot be written to disk yet.
         """
+        if view.row.status is JobStatus.RUNNING:
+            return
         replica = self._scheduler.replicator.replicas.get(view.job)
         is_replicated = replica is not None and len(replica.raft.hard_state.voters) > 1
-        if view.row.status is JobStatus.RUNNING or is_replicated:
-            return
-        if self._driver.is_unstored(JOB_ROW.prefix + view.job):
+        head = f"{GUARD_ROW.prefix}{view.job}/{HEAD_KEY}"
+        if self._driver.is_unstored(head if is_replicated else JOB_ROW.prefix + view.job):
             await self._driver.wait_for_commits()
 
     async def _check_sink_has_job(self, view: JobView) -> None:

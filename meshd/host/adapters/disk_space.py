@@ -23,6 +23,9 @@ BLOBS_SHARE_BYTES_MIN = 2 << 30
 INODES_RESERVE = 32
 """Number of free inodes below which a disk takes no new files. One run needs several."""
 
+_SPECULATION_MAX = 4
+"""Multiple of a file's size up to which XFS may allocate blocks in case the file grows."""
+
 _BLOCK_BYTES_MAX = 1 << 16
 """Largest block size that is believed. ZFS and NFS report more, but store small files in less."""
 
@@ -59,6 +62,17 @@ def allocated_bytes(path: Path | str) -> int:
         return os.lstat(path).st_blocks * 512
     except OSError:
         return 0
+
+
+def used_bytes(status: os.stat_result) -> int:
+    """Return the disk space that a file's writer has asked for.
+
+    Blocks beyond the file's end do not count, as XFS takes them back when it needs them, unless
+    there are so many that the writer must have reserved them with fallocate(2).
+    """
+    allocated = status.st_blocks * 512
+    needed = -(-status.st_size // BLOCK_BYTES) * BLOCK_BYTES
+    return min(allocated, needed) if allocated <= _SPECULATION_MAX * needed else allocated
 
 
 def blobs_share_bytes(folder: Path) -> int:

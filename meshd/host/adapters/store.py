@@ -210,6 +210,10 @@ class Store:
             if batch.blocked is not None:
                 with suppress(sqlite3.Error):  # SQLite may have rolled back already
                     connection.execute("ROLLBACK")
+                if batch.blocked.code == "disk-full":
+                    # SQLite checkpoints only after a success, but that makes the log reusable.
+                    with suppress(sqlite3.Error):
+                        connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
                 return
             # Neither roll back nor retry: after a failed fsync the rows may still be on disk.
             self.failure = (

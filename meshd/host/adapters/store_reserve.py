@@ -17,7 +17,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from meshd.host.adapters.disk_space import allocated_bytes, check_space, growth_bytes
+from meshd.host.adapters.disk_space import allocated_bytes, disk_full, growth_bytes
 from meshd.host.adapters.lost_store import STORE
 
 LOG_BYTES = 6 << 20
@@ -94,18 +94,21 @@ class StoreReserve:
 def make_room_to_start(home: Path) -> None:
     """Check that a daemon can start in a home, and shrink its ballast if the disk is full.
 
+    Freed blocks first refill the share that ext4 keeps for root, if root has used that. The ballast
+    therefore shrinks until the daemon really has room.
+
     Raises:
-        MeshError: "disk-full" if the disk is full, and the home has no ballast left.
+        MeshError: "disk-full" if the disk is full, and the whole ballast has not changed that.
     """
-    ballast = _ballast_of(home / STORE)
-    with suppress(OSError):
-        size = ballast.stat().st_size
-        if growth_bytes(home) >= START_BYTES:
-            return
-        if size >= START_BYTES:
-            os.truncate(ballast, size - START_BYTES)
-            return
-    check_space(home)
+    if growth_bytes(home) >= START_BYTES:
+        return
+    with suppress(OSError), _ballast_of(home / STORE).open("r+b") as ballast:
+        for size in range(ballast.seek(0, os.SEEK_END) - START_BYTES, -1, -START_BYTES):
+            ballast.truncate(size)
+            os.fsync(ballast.fileno())  # A journal frees the blocks only with its next commit.
+            if growth_bytes(home) >= START_BYTES:
+                return
+    raise disk_full(home)
 
 
 def _ballast_of(store: Path) -> Path:

@@ -164,7 +164,27 @@ def ahead_of_source_ns(packet: Packet) -> Duration:
 
 
 def expiry(packet: Packet) -> Instant:
-    """Return the time at which a packet expires, on the clock of the node that holds it."""
-    if packet.hops[0].arrived_at == packet.sent_at:
+    """Return the time until which a packet is carried, on the clock of the node that holds it.
+
+    A relay whose clock is far ahead keeps the packet for what is left of its lifetime.
+    """
+    sent_at = packet.hops[0].arrived_at
+    if sent_at == packet.sent_at:
         return packet.expires_at
+    lifetime_ns = packet.expires_at - packet.sent_at
+    return max(delivery_expiry(packet), min(sent_at, packet.hops[-1].arrived_at) + lifetime_ns)
+
+
+def delivery_expiry(packet: Packet) -> Instant:
+    """Return the time until which a packet's destination accepts it, which bounds any replay."""
     return packet.expires_at + ahead_of_source_ns(packet)
+
+
+def spans_clocks(packet: Packet, offset_ns: Duration) -> bool:
+    """Return whether a packet may pass between two nodes whose clocks differ by an offset.
+
+    The node that is ahead finds the other's packets expired. It is not heard either, or it would
+    keep its leases and its leaderships although it is deaf. A durable packet is always tried.
+    """
+    lifetime_ns = packet.expires_at - packet.sent_at
+    return packet.durable or abs(offset_ns) <= CORRECTION_MAX_NS + lifetime_ns

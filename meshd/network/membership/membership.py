@@ -8,6 +8,8 @@ Unlike in SWIM, silence counts only while a link should be up, and there is no s
 suspect is declared dead ("gone") as soon as no route leads to it. A node is not suspected during an
 outage that it has announced. No route leads to a satellite between its passes either, so there
 silence is counted in whole passes: a node is suspect after missing one, and dead after two.
+
+A neighbour whose clock is far ahead finds all packets expired, so it is suspected as if silent.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from meshd.base.waits import Backoff
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.core import (
+    ClockMeasured,
     Effect,
     Event,
     Leaving,
@@ -203,7 +206,7 @@ class Membership:
                 return self._on_report(author, report, event.issued_at, now)
             case LinkReady(node=node):
                 return self._on_link_ready(node, now)
-            case LinkLost() | PassMissed():
+            case LinkLost() | PassMissed() | ClockMeasured():
                 self._on_silence(event, now)
                 return self._publish_soon(now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
@@ -275,18 +278,37 @@ class Membership:
 
     def _on_link_ready(self, node: NodeId, now: Instant) -> list[Effect]:
         self._links[node] = None
-        self._missing.pop(node, None)
+        self._review_clock(node, now)
         effects = self._publish_soon(now)
         if tag_of(node) in self._own_suspicions:
             return effects  # The node is reviewed when the deferred report withdraws the suspicion.
         return effects + self._review(node, now)
 
-    def _on_silence(self, lost: LinkLost | PassMissed, now: Instant) -> None:
+    def _review_clock(self, node: NodeId, now: Instant) -> None:
+        """Count a linked neighbour as missing while its clock is too far ahead for it to hear.
+
+        If all of several neighbours seem to be ahead, it is this node's clock that is wrong.
+        """
+        errors = self._cluster.clocks.errors
+        is_outvoted = len(self._links) > 1 and self._links.keys() <= errors.keys()
+        for each in self._links if is_outvoted else self._links.keys() & {node}:
+            if each in errors and errors[each].ahead_ns < 0 and not is_outvoted:
+                grace_ns = self._cluster.pace.stretch(MISSED_NS)
+                self._missing.setdefault(each, MissingNeighbour(now + grace_ns))
+            else:
+                self._missing.pop(each, None)
+
+    def _on_silence(self, lost: LinkLost | PassMissed | ClockMeasured, now: Instant) -> None:
         """Mark a neighbour as missing, unless its link was expected to end or closed on purpose."""
+        if isinstance(lost, ClockMeasured):
+            self._review_clock(lost.node, now)
+            return
         if isinstance(lost, PassMissed):
             self._count_missed_passes(lost.node, 1, now)
             return
-        self._links.pop(lost.node, None)
+        if lost.node in self._links:
+            del self._links[lost.node]
+            self._missing.pop(lost.node, None)  # Only its clock can have put it there.
         if lost.code == "disconnected":
             self._missing.pop(lost.node, None)  # A caller tells this only when it is dialled back.
         elif not lost.expected:

@@ -192,7 +192,7 @@ class ResidentMember:
         """Reload the programs. They start at the first timer, when the whole node is restored."""
         self._booted_at = now
         for _, row in COPY_ROW.read(started.rows):
-            self._add(row).supervisor.on_boot(now)
+            self._add(row).supervisor.on_boot(now, is_crash=not started.follows_clock_reset)
         for copy in self.installed():
             copy.fetch_at = now
             self._hold(copy.row)

@@ -180,10 +180,11 @@ class Supervisor:
             self.row.program = program
             self.row.found = None
 
-    def on_boot(self, now: Instant) -> None:
+    def on_boot(self, now: Instant, *, is_crash: bool) -> None:
         """Count a crash of the node as a failure, because the program may have caused it."""
-        if self.row.is_running:
+        if self.row.is_running and is_crash:
             self._fail("its node crashed or lost power", now)
+        self.row.is_running = False
 
     def on_started(self, process: Process, now: Instant) -> None:
         """Start the timers of a process that has begun to run."""

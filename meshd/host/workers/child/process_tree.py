@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 import psutil
 
+from meshd.host.adapters.disk_space import used_bytes
+
 _LOAD = Path("/proc/loadavg")
 """The Linux file whose last field is the process id that the kernel assigned most recently."""
 
@@ -177,5 +179,5 @@ def open_files(pids: Iterable[int]) -> tuple[int, int]:
             with contextlib.suppress(OSError):  # the file has been closed
                 status = descriptor.stat()
                 if stat.S_ISREG(status.st_mode) and not status.st_nlink:
-                    unnamed[status.st_dev, status.st_ino] = status.st_blocks * 512
+                    unnamed[status.st_dev, status.st_ino] = used_bytes(status)
     return most, sum(unnamed.values())

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from meshd.core import RunShard
 from meshd.core.folder_quota import FolderAccount, FolderQuota, FolderUse, scratch_limit
-from meshd.host.adapters.disk_space import free_bytes
+from meshd.host.adapters.disk_space import free_bytes, used_bytes
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.process_tree import (
     listening_port,
@@ -291,7 +291,7 @@ def _disk_usage(*roots: Path) -> tuple[int, int]:
                 if stat.S_ISDIR(status.st_mode):
                     folders.append(entry.path)
                 else:
-                    sizes[status.st_ino] = status.st_blocks * 512
+                    sizes[status.st_ino] = used_bytes(status)
     return count, sum(sizes.values())
 
 

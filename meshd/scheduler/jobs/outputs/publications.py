@@ -457,14 +457,20 @@ class Publications(DeadlineReporter):
         return self._job_courier.send(node, reply, now)
 
     def _needs_other_holder(self, made: _Made, now: Instant) -> bool:
-        """Return whether a run's second holder is presumed lost, or only another has a route."""
+        """Return whether a run's second holder is presumed lost, or only another is in reach."""
         if made.second is None:
             return False
         if self.absences.is_presumed_lost(made.second, now):
             return True
-        if made.is_published or self.absences.availability(made.second, now).has_route:
+        if made.is_published:
             return False
-        return self._second_holder(made.refusals, now) is not None
+        if not self.absences.availability(made.second, now).has_route:
+            return self._second_holder(made.refusals, now) is not None
+        suspects = self._cluster.directory.suspects
+        if made.second not in suspects:
+            return False
+        other = self._second_holder(made.refusals, now)
+        return other is not None and other not in suspects
 
     def _possible_holders(self, now: Instant) -> list[NodeId]:
         """Return the other nodes of this operator that are not lost and can keep a second copy."""
@@ -553,7 +559,8 @@ class Publications(DeadlineReporter):
                 idle = directory.members[node].presence.idle
                 is_idle = idle is not None and not idle.slots
                 is_across = is_in_orbit(node) != is_in_orbit(self._me)
-                rank = (directory.is_sick(node), node != partner, is_across, is_idle, node == sink)
+                is_doubtful = directory.is_sick(node) or node in directory.suspects
+                rank = (is_doubtful, node != partner, is_across, is_idle, node == sink)
                 ranks.append((*rank, availability.expected_at, node))
         return min(ranks)[-1] if ranks else None
 
