@@ -113,7 +113,7 @@ class ResidentState(StrEnum):
     @property
     def may_have_files(self) -> bool:
         """Whether the node is worth asking for the files of a version that the origin has lost."""
-        return self in (self.HELD, self.PROVING, self.RUNNING, self.ROLLED_BACK)
+        return self in (self.HELD, self.PROVING, self.RUNNING, self.ROLLED_BACK, self.BACKOFF)
 
     @property
     def counts_towards_limit(self) -> bool:

@@ -39,6 +39,11 @@ class ControlGroup:
     def read(self, name: str) -> str:
         return (self.folder / name).read_text()
 
+    def held_bytes(self) -> int:
+        """Return the memory of the group that the kernel cannot drop."""
+        sizes = dict(map(str.split, self.read("memory.stat").splitlines()))
+        return int(sizes.get("anon") or sizes["rss"]) + int(sizes["shmem"])
+
     @contextmanager
     def hog(self, size: int) -> Iterator[None]:
         """Hold memory in the group, as a program that meshd knows nothing of."""

@@ -17,6 +17,8 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+import psutil
+
 from meshd.client import Mesh, MeshError
 from sim import Simulation
 from tests.cli.conftest import up
@@ -41,11 +43,11 @@ SCARCE = {"memory": "memory", "tasks": "pids"}
 AHEAD_S = {"+5m": 300, "+1h": 3600}
 """The faults of the victim's clock, each with the seconds by which it is ahead."""
 
-GROUP_BYTES = 256 << 20
-"""Memory that a victim gets beyond what its daemon holds from its start."""
+HOG_BYTES = 256 << 20
+"""Memory that another program takes on the victim. It is more than the daemon has."""
 
 SPARE_BYTES = 16 << 20
-"""Part of that memory which the hog leaves. A worker needs more."""
+"""Memory that the hog and the daemon leave. A worker needs more."""
 
 
 class Testbed(ABC):
@@ -201,8 +203,10 @@ class RealTestbed(Testbed):
                 self._fault.callback(self._delay_file(self.victim).unlink)
             case "memory":
                 group = self._groups[self.victim]
-                group.limit(GROUP_BYTES)
-                self._fault.enter_context(group.hog(GROUP_BYTES - SPARE_BYTES))
+                workers = psutil.Process(self._pids[self.victim]).children(recursive=True)
+                daemon_bytes = group.held_bytes() - sum(map(_private_bytes, workers))
+                group.limit(daemon_bytes + HOG_BYTES + SPARE_BYTES)
+                self._fault.enter_context(group.hog(HOG_BYTES))
             case "tasks":  # The daemon is refused every new thread, too.
                 self._groups[self.victim].limit(1)
                 self._fault.callback(self._groups[self.victim].limit, 1000)
@@ -216,6 +220,13 @@ class RealTestbed(Testbed):
 
     def mend(self) -> None:
         self._fault.close()
+
+
+def _private_bytes(process: psutil.Process) -> int:
+    with suppress(psutil.Error):
+        usage = process.memory_info()
+        return usage.rss - usage.shared
+    return 0
 
 
 def _fill_disk(filler: Path) -> None:

@@ -34,7 +34,7 @@ from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.horizon import LoadHorizon
 from meshd.scheduler.placement.load_beacon import FORECAST_GRID_NS, FORECAST_SPAN_NS
 from meshd.scheduler.placement.load_reports import BEACON_AGE_MAX_NS, LoadReports
-from meshd.scheduler.placement.queue_room import OWED_ROOM, QUEUE_MAX, REFILL_MIN, ranked
+from meshd.scheduler.placement.queue_room import OWED_ROOM, QUEUE_MAX, REFILL_MIN, TURN_ROOM, ranked
 from meshd.scheduler.placement.reported_load import KnownCondition, NodeLoad
 from meshd.scheduler.placement.reputation import Reputation
 from meshd.scheduler.placement.request import PlacementRequest
@@ -298,6 +298,10 @@ class LoadTable:
         """Return this node's unfinished shards on a node, in the order of their placement."""
         return self._bookings.get(node, {})
 
+    def reported_at(self, node: NodeId, now: Instant) -> Instant:
+        """Return when a node has measured the load that `beacon_of` gives."""
+        return self._reports.current(node, now)[1]
+
     def beacon_of(self, node: NodeId, now: Instant) -> Beacon | None:
         """Return the best known load of a node, or None if it is unknown."""
         return self._reports.current(node, now)[0]
@@ -458,6 +462,8 @@ class LoadTable:
         beacon = None if node.is_away else self._reports.current(node.node, now)[0]
         is_owed = counts_fair_share and (request.is_owed or len(own) < OWED_ROOM)
         priority = request.spec.priority
+        if request.is_turn:
+            node = node._replace(room=node.room + TURN_ROOM)
         return ranked(node, beacon, priorities, priority, is_owed=is_owed)
 
     def has_room(self, node: NodeId, now: Instant) -> bool:

@@ -18,6 +18,9 @@ REFILL_MIN = QUEUE_MAX // 4
 OWED_ROOM = 8
 """Number of shards that a full node is offered for a user who has had less than others."""
 
+TURN_ROOM = 8
+"""Number of places beyond `QUEUE_MAX` that only the turns of services can take."""
+
 
 def ranked(
     node: Candidate,

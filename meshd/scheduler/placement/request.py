@@ -76,6 +76,8 @@ class PlacementRequest:
     """Time after which a job without a `deadline` counts as late. Only a user's rule sees it."""
     is_owed: bool = False
     """Whether the job's user has had so much less than another that full nodes may make room."""
+    is_turn: bool = False
+    """Whether the job is a turn of a service, for which even a full node has room."""
     user: str | None = None
     """The user whose job it is, or None for the owner of the coordinator's node."""
     dependencies: dict[int, Dependencies] = field(default_factory=dict)

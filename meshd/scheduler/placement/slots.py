@@ -94,6 +94,8 @@ class SlotTask:
     """Whether the task started ahead of one that was waiting for more room."""
     yields_until: Instant | None = None
     """Time from which newly accepted pipeline stages cannot block it, or None if none has yet."""
+    is_turn: bool = False
+    """Whether the task is a turn of a service, for which callers wait."""
 
 
 class StoppingTask(NamedTuple):
@@ -119,7 +121,8 @@ class SlotSchedule(Generic[Key]):
     Among the tasks whose inputs are ready, the highest priority starts first. Ties go to pipeline
     stages, then to the tenant with the fewest slots in use, then to the oldest task, unless its
     tenant is more than `LEAD` starts ahead of another waiting tenant. The same rule then chooses
-    among that tenant's users, so a tenant gains nothing by having many.
+    among that tenant's users, so a tenant gains nothing by having many. A user's turn of a service
+    goes before that user's other tasks, but not twice in a row.
 
     If the first task does not fit, it reserves its room, and others start only if they do not delay
     it. This is EASY backfilling.
@@ -144,6 +147,8 @@ class SlotSchedule(Generic[Key]):
         """The same counts for the users of each tenant."""
         self.stopping: dict[Hashable, StoppingTask] = {}
         """The tasks that have been removed but still occupy their room, by the caller's names."""
+        self._began_turn = False
+        """Whether the task that has started last is a turn."""
         self.changes = 0
         """A counter that increases whenever a task is added, started or removed."""
         self.look_at: Instant | None = None
@@ -276,6 +281,7 @@ class SlotSchedule(Generic[Key]):
     def _begin(self, key: Key, now: Instant) -> None:
         task = self._running[key] = self._waiting.pop(key)
         task.begun_at = now
+        self._began_turn = task.is_turn
         self.room = self.room.minus(task.size)
         self.changes += 1
         self._turns[task.tenant] = self._turns.get(task.tenant, 0) + task.size.slots
@@ -319,6 +325,7 @@ class SlotSchedule(Generic[Key]):
                 or task.priority != first.priority
                 or task.begins_at is not None
                 or task.promised_at is not None
+                or task.is_turn
             ):
                 break
         else:
@@ -327,12 +334,11 @@ class SlotSchedule(Generic[Key]):
         best = min(ranks.values())
         tied = {key: self._waiting[key] for key, rank in ranks.items() if rank == best}
         tenant = tied[_next_in_turn(tied, self._running.values(), _tenant_of, self._turns)].tenant
-        return _next_in_turn(
-            {key: task for key, task in tied.items() if task.tenant == tenant},
-            (task for task in self._running.values() if task.tenant == tenant),
-            _user_of,
-            self._user_turns.get(tenant, {}),
-        )
+        own = {key: task for key, task in tied.items() if task.tenant == tenant}
+        running = (task for task in self._running.values() if task.tenant == tenant)
+        oldest = _next_in_turn(own, running, _user_of, self._user_turns.get(tenant, {}))
+        turns = (key for key, task in own.items() if task.is_turn and task.user == own[oldest].user)
+        return oldest if self._began_turn else next(turns, oldest)
 
     def _blocks_pipeline(self, task: SlotTask, now: Instant) -> bool:
         """Return whether starting `task` now would leave no room for an upcoming pipeline stage.

@@ -464,11 +464,23 @@ class ResidentMember:
             return []
         copy.fetch_at = None
         row = copy.row
-        if row.origin == self._context.me and copy.fetch_failures:
-            return []  # As the origin, this node repairs the files from the other nodes.
+        sources = self._sources_of(row)
+        if copy.fetch_failures:
+            # As an origin, this node also repairs the files from the program's other nodes.
+            sources = [node for node in sources if node != self._context.me]
+        if not sources:
+            return []
+        source = sources[copy.fetch_failures % len(sources)]
         wait_ns = self._context.cluster.pace.stretch(FETCH_NS)
         missing = self._context.holds.absent(row.cids) if row.is_active else []
-        return [BlobWanted(cid, row.origin, wait_ns, owner=OwnerKind.RESIDENT) for cid in missing]
+        return [BlobWanted(cid, source, wait_ns, owner=OwnerKind.RESIDENT) for cid in missing]
+
+    def _sources_of(self, row: CopyRow) -> list[NodeId]:
+        """Return a program's origin and its earlier ones, whose version a rollback may need."""
+        rows = (copy.row for copy in self.copies.values())
+        earlier = (each for each in rows if each.name == row.name and each.is_taken_over)
+        needs_earlier = row.proven is not None and self._context.holds.absent(row.proven.cids)
+        return [row.origin, *(each.origin for each in earlier if needs_earlier)]
 
     def _find_problems(self) -> list[Effect]:
         copies = self.copies.values()

@@ -87,11 +87,16 @@ class TurnHosts:
     def is_busy(self, service: Service, node: NodeId, now: Instant) -> bool:
         """Return whether a new turn would wait behind other work on a node."""
         load = self._load(node, now)
-        if load is None or load.running + load.queued + service.row.spec.limits.slots <= load.slots:
+        slots = service.row.spec.limits.slots
+        if load is None or load.running + load.queued + slots <= load.slots:
             return False
         if node == self._me or node != service.row.node:
             return True
-        return now >= service.ended_at + self._lag_ns(node, now)  # It may count the last turn.
+        # A beacon from before the end of the last turn counts that turn, however late it arrives.
+        is_outdated = self._scheduler.loads.reported_at(node, now) <= service.ended_at
+        if is_outdated and load.running + load.queued <= load.slots:
+            return False
+        return now >= service.ended_at + self._lag_ns(node, now)
 
     def seems_queued(self, service: Service, now: Instant) -> bool:
         """Return whether a service's current job seems to wait for a slot.

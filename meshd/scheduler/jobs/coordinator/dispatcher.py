@@ -124,6 +124,7 @@ class ShardDispatcher:
             work,
             shards,
             is_in_contact=self._ahead(job) >= OFFERS_AHEAD_MAX,
+            is_turn=job.name in self._store.service_turns,
             is_owed=self._waits.queue.shares.is_owed(job.user),
             behind=self._waits.shards_beside(job, shards),
         )

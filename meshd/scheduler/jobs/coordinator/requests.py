@@ -15,6 +15,7 @@ def request_for(
     *,
     is_in_contact: bool = False,
     is_owed: bool = False,
+    is_turn: bool = False,
     behind: int = 0,
 ) -> PlacementRequest:
     """Return the request to find nodes for rows of a job that run `work`.
@@ -22,6 +23,7 @@ def request_for(
     Args:
         is_in_contact: Whether only nodes that are in contact may be chosen.
         is_owed: Whether the job's user has had so little that full nodes may make room.
+        is_turn: Whether the job is a turn of a service.
         behind: The number of other jobs' shards that wait for the same nodes.
     """
     return PlacementRequest(
@@ -40,6 +42,7 @@ def request_for(
         originals={i: job.shard_of(i) for i in shards} if job.row.copies else {},
         is_in_contact=is_in_contact,
         is_owed=is_owed,
+        is_turn=is_turn,
         user=job.row.user,
         dependencies={i: _dependencies(job, i) for i in shards} if job.staged else {},
     )

@@ -11,7 +11,7 @@ from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.run_window import RunWindow
 from meshd.scheduler.jobs.ownership import trusts_others
-from meshd.scheduler.placement.queue_room import QUEUE_MAX
+from meshd.scheduler.placement.queue_room import QUEUE_MAX, TURN_ROOM
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask, displaced_by
 from meshd.scheduler.power.solar_supply import AMPLE_POWER
@@ -120,7 +120,8 @@ class ShardAdmission:
         if over_quota := self._decide_over_quota(scheduler, task):
             return over_quota
         busy = self._schedule.running + len(waiting)
-        if busy < policy.slots + QUEUE_MAX and len(self._held) < HELD_MAX:
+        places = QUEUE_MAX + (TURN_ROOM if task.is_turn else 0)
+        if busy < policy.slots + places and len(self._held) < HELD_MAX:
             return AdmissionResult()
         displaced = displaced_by(task, waiting)
         return AdmissionResult("" if displaced else "queue-full", displaced)

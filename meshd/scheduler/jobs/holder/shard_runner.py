@@ -231,6 +231,7 @@ class ShardRunner:
         declared = declared_size(offer)
         size = self.schedule.occupied_by(declared)
         task = SlotTask(scheduler, offer.priority, expected_ns, now, size=size, user=offer.user)
+        task.is_turn = bool(offer.is_turn)
         refusal, displaced = self.admission.decide(scheduler, offer.kind, declared, task)
         if code := refusal or self._image_refusal(offer):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
