@@ -46,7 +46,7 @@ AHEAD_S = {"+5m": 300, "+1h": 3600}
 HOG_BYTES = 256 << 20
 """Memory that another program takes on the victim. It is more than the daemon has."""
 
-SPARE_BYTES = 16 << 20
+SPARE_BYTES = 12 << 20
 """Memory that the hog and the daemon leave. A worker needs more."""
 
 

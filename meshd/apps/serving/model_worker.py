@@ -15,6 +15,7 @@ import msgspec
 import trio
 
 from meshd.apps.serving.model_calls import CALL_BYTES_MAX, Call, Reply
+from meshd.host.adapters.processes import expendable
 from meshd.host.adapters.timeouts import move_on_after_running
 from meshd.host.workers.process import worker_environment
 from meshd.host.workers.sandbox.launcher import worker_command
@@ -24,6 +25,9 @@ from protocols.errors import MeshError
 
 CALL_S = 300.0
 """Default timeout of one call to a model worker, after which the worker counts as crashed."""
+
+_OOM_RANK = 500
+"""The rank of a model's worker for the OOM killer, which mostly takes a shard first."""
 
 _MODULE = "meshd.apps.serving.worker.main"
 """The module that a model worker runs."""
@@ -143,7 +147,9 @@ async def open_model_worker(
 async def _start(channel: socket.socket, folder: Path, sandbox: Sandbox) -> trio.Process:
     with (folder / "stderr").open("wb") as errors:
         return await trio.lowlevel.open_process(
-            worker_command(_MODULE, sandbox.for_runtime(folder, may_write=False)),
+            expendable(
+                worker_command(_MODULE, sandbox.for_runtime(folder, may_write=False)), _OOM_RANK
+            ),
             stdin=channel,
             stdout=subprocess.DEVNULL,
             stderr=errors,

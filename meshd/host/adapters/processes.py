@@ -15,6 +15,20 @@ _OPEN_MAX = 10_240
 macOS reports an infinite hard limit, but rejects that value as a soft limit.
 """
 
+_OFFER_SCRIPT = '{ echo "$0" >/proc/self/oom_score_adj; } 2>/dev/null; exec "$@"'
+"""A shell script that sets its own rank for the OOM killer, and then becomes a command."""
+
+
+def expendable(command: Sequence[str], rank: int = 1_000) -> list[str]:
+    """Return a command line whose processes Linux kills before the daemon if memory runs out.
+
+    The rank is set before the program starts, because Python takes memory long before its first
+    line runs. At 1,000, the smallest such process goes before the largest daemon.
+    """
+    if sys.platform != "linux" or not os.access("/bin/sh", os.X_OK):
+        return list(command)
+    return ["/bin/sh", "-c", _OFFER_SCRIPT, str(rank), *command]
+
 
 def usable_cores() -> int:
     """Return the number of cores that this process may use, which taskset or Slurm may restrict."""

@@ -21,6 +21,7 @@ import trio
 
 from meshd.base.distribution import installed_version
 from meshd.host.adapters.blob_store import name_file
+from meshd.host.adapters.processes import expendable
 from meshd.host.adapters.timeouts import move_on_after_running
 from meshd.host.workers.pipe import BAD_MODULE_STATUS
 from meshd.host.workers.process import worker_environment
@@ -114,7 +115,7 @@ class CompiledModules:
                 confinement = self._sandbox.for_runtime(Path(__file__).parent, may_write=False)
                 arguments = ("fuel" if counted else "plain", *map(str, sources))
                 compiler = await trio.run_process(
-                    worker_command(_MODULE, confinement, *arguments),
+                    expendable(worker_command(_MODULE, confinement, *arguments)),
                     stdin=subprocess.DEVNULL,
                     stdout=files.enter_context(partial.open("wb")),
                     capture_stderr=True,

@@ -39,6 +39,7 @@ import trio
 
 from meshd.host.adapters.atomic_file import fsync_path
 from meshd.host.adapters.disk_space import ROWS_RESERVE_BYTES, check_space, free_bytes
+from meshd.host.adapters.processes import expendable
 from meshd.host.dependencies.resolve import uv_program
 from meshd.host.dependencies.shebangs import repair_scripts
 from meshd.host.images.paths import remove_tree
@@ -408,7 +409,7 @@ async def _install(target: Path, wheels: list[Path]) -> None:
         names = [await trio.to_thread.run_sync(_stage, wheel, staging) for wheel in wheels]
         python = ["--python", str(target / "bin" / "python")]
         run = await trio.run_process(
-            [uv_program(), *_UV_INSTALL, *python, "--", *names],
+            expendable([uv_program(), *_UV_INSTALL, *python, "--", *names]),
             capture_stdout=True,
             stderr=subprocess.STDOUT,
             check=False,
@@ -443,7 +444,7 @@ async def _compile(target: Path, python: Interpreter) -> None:
     options = ["-I", "-S", "-m", "compileall", "-qq", "-x", skipped]
     with trio.move_on_after(BYTECODE_S_MAX):
         await trio.run_process(
-            [python.base_program, *options, str(target / "lib")],
+            expendable([python.base_program, *options, str(target / "lib")]),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

@@ -56,20 +56,13 @@ _NO_MEMORY = (
 def prepare_process() -> None:
     """Lower this process's CPU priority and disable its core dumps.
 
-    On Linux, also make it a preferred victim of the OOM killer, and a subreaper that adopts
-    orphaned descendants, so that a command cannot leave processes behind.
+    On Linux, also make it a subreaper that adopts orphaned descendants, so that a command cannot
+    leave processes behind.
     """
     os.nice(_NICE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-        offer_to_oom_killer()
-
-
-def offer_to_oom_killer() -> None:
-    """Have Linux kill this process or its descendants before the daemon, whatever their sizes."""
-    with contextlib.suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")
 
 
 def die_with_parent() -> None:

@@ -12,7 +12,6 @@ import sys
 import msgspec
 
 from meshd.base.child_python import python_command
-from meshd.host.workers.child.limits import offer_to_oom_killer
 from meshd.host.workers.sandbox.confinement import Confinement, confine_self
 
 
@@ -27,8 +26,6 @@ def worker_command(module: str, confinement: Confinement | None, *arguments: str
 def main() -> None:
     """Apply the confinement in the last argument, and run the module that the first one names."""
     confinement = msgspec.json.decode(sys.argv.pop(), type=Confinement)
-    if confinement.may_write:  # a shard's worker, which cannot do this once it is confined
-        offer_to_oom_killer()
     confine_self(confinement)
     runpy.run_module(sys.argv.pop(1), run_name="__main__", alter_sys=True)
 
