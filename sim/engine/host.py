@@ -208,8 +208,8 @@ class Host:
     """The true time of the earliest wake-up in the event queue, or None if there is none."""
     clock: SkewedClock | None = None
     """The host's skewed clock, or None if the node reads the true time."""
-    reset_at: Instant | None = None
-    """The true time at which the node last restarted itself because its clock was set back."""
+    is_resetting: bool = False
+    """Whether the node is restarting itself because its clock was set back."""
     stepped_ns: Duration = 0
     """The forward steps of the clock of which the running node has not been told yet."""
     clock_error_ns: Duration = 0

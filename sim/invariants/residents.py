@@ -19,6 +19,7 @@ from meshd.core import (
     RunResident,
 )
 from meshd.core.residents import ResidentNodeView, ResidentView, StopResident
+from meshd.core.shortage import SHORTAGES
 from meshd.host.adapters.clock import STEP_MIN_NS
 from meshd.scheduler.residents.copy_rows import COPY_ROW, Version
 from protocols.resident import ResidentState
@@ -86,7 +87,7 @@ class _History:
     latest: RunResident
     is_alive: bool = True
     starts: Counter[_Edition] = field(default_factory=Counter)
-    """The number of times that each version was started."""
+    """The number of runs of each version, without those that a temporary fault has ended."""
     proven: set[_Edition] = field(default_factory=set)
     on_trial_since: Instant | None = None
     """The true time at which the latest run began, while that may still prove its version."""
@@ -140,6 +141,7 @@ class ResidentRollouts(Invariant):
             self._check_proof(host, history, step)
             if isinstance(step.event, ResidentEnded) and step.event.run == history.latest.run:
                 history.is_alive = False
+                history.starts[_edition_run(history.latest)] -= step.event.code in SHORTAGES
         member = host.running.residents.member
         for copy in member.views(step.local_time) if histories else ():
             current = member.copies[copy.origin, copy.name].row.current
@@ -170,6 +172,7 @@ class ResidentRollouts(Invariant):
 
     def on_killed(self, host: Host) -> None:
         for history in self._histories[host.id].values():
+            history.starts[_edition_run(history.latest)] -= history.is_alive and host.is_resetting
             history.is_alive = False
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
