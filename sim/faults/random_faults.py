@@ -104,7 +104,7 @@ class RandomFaults:
 
         Args:
             long_faults: Whether a period beyond `SHORT_PERIOD_NS` gets fewer and longer faults.
-            sick_disks: Whether `SICK_DISK_FAULTS` may occur. They change no other default fault.
+            sick_disks: Whether sick disks and shortages may occur. They change no other fault.
 
         Raises:
             ScenarioError: If the period, a kind or a node is invalid.
@@ -121,8 +121,8 @@ class RandomFaults:
         draws = [(self._rng, self._possible(kinds, scope))]
         if not sick_disks and (named := sorted(SICK_DISK_FAULTS.keys() & draws[0][1])):
             raise ScenarioError(f"`kinds` names {named[0]!r}, which `sick_disks=False` leaves out")
-        may_add = kinds is None and self._driver == "heap"
-        if may_add and sick_disks and self._disk_rng.random() < SICK_DISKS_SHARE:
+        may_add = sick_disks and kinds is None and self._driver == "heap"
+        if may_add and self._disk_rng.random() < SICK_DISKS_SHARE:
             draws.append((self._disk_rng, list(SICK_DISK_FAULTS)))
         if may_add and self._shortage_rng.random() < SHORTAGES_SHARE:
             draws.append((self._shortage_rng, list(SHORTAGE_FAULTS)))

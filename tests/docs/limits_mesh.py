@@ -277,6 +277,12 @@ REQUESTS = (
         "bytes",
         "body-too-large",
     ),
+    Limit(
+        "values in a request's JSON, but at most one for each 256 bytes of the node's memory",
+        "meshd.daemon.api:VALUES_MAX",
+        "",
+        "body-too-large",
+    ),
     Limit("query string of a request", "meshd.daemon.api:QUERY_BYTES_MAX", "bytes", "bad-request"),
     Limit(
         "clients that follow the event log",

@@ -24,6 +24,7 @@ from sim.scenario.actions import (
     Revoke,
     Serve,
     Slow,
+    Starve,
     StopModel,
 )
 from sim.scenario.schema import Scenario
@@ -101,6 +102,7 @@ REMOVALS = SeedKind(first=REMOVALS_FIRST_SEED, action=Remove)
 RESTORES = SeedKind(first=RESTORES_FIRST_SEED)
 REVOCATIONS = SeedKind(action=Revoke)
 SERVICES = SeedKind(action=Serve)
+SHORTAGES = SeedKind(action=Starve)
 SLOWED_SERVICES = SeedKind(action=Serve, has=_slows_nodes)
 STOPPED_MODELS = SeedKind(action=StopModel)
 UNATTENDED = SeedKind(first=UNATTENDED_FIRST_SEED)
