@@ -19,8 +19,8 @@ from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.errors import InputError
 from protocols.types import MILLISECOND
 from sim.emulator.schedule import LinkTrace
-from sim.research.inputs import parse_number, reading
 from sim.research.path_trace import TRACE_FILE, held_rows, read_trace
+from sim.scenario.cells import parse_number, reading
 
 PACKET_BYTES = 1_500
 """Size of the IP packet that one line of a Mahimahi trace lets through."""

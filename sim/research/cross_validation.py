@@ -36,11 +36,11 @@ from protocols.errors import InputError, NotFound
 from protocols.types import HOUR
 from sim.report.study_folder import Findings
 from sim.research.access_fit import fit_access, repeat_probes, rounded, too_fast_share
-from sim.research.inputs import cells_of, reading
 from sim.research.measurements import read_measurements
 from sim.research.round_trips import RoundTrips
 from sim.research.study import Study
 from sim.research.validation import predicted_by_slot
+from sim.scenario.cells import cells_of, reading
 
 GEOMETRY_SLOTS = 32
 """Number of slots of each site and day in which the light time is computed.

@@ -27,7 +27,8 @@ from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.stations import EARTH_MEAN_RADIUS_KM, zenith
 from protocols.errors import InputError
 from protocols.types import SECOND, Instant
-from sim.research.inputs import (
+from sim.research.population import CITIES_MAX, City, largest_cities
+from sim.scenario.cells import (
     cells_of,
     column_like,
     only_column_like,
@@ -36,7 +37,6 @@ from sim.research.inputs import (
     rate_unit_bps,
     reading,
 )
-from sim.research.population import CITIES_MAX, City, largest_cities
 
 PAIRS_MAX = 200_000
 """Maximum number of source-target pairs in a demand from a file or a user's function."""

@@ -27,7 +27,10 @@ from meshd.base.intake.zones import IN_ZONE
 from meshd.base.names import fold
 from meshd.orbits.contacts.trajectory import FloatArray
 from protocols.types import MILLISECOND, SECOND, Instant
-from sim.research.inputs import (
+from sim.research.round_trips import DISH, Notes, Probe, lost_between, packet_probe
+from sim.research.study import EPOCH
+from sim.research.table_layout import Table, open_table
+from sim.scenario.cells import (
     IN_MS,
     cells_of,
     column_like,
@@ -36,10 +39,7 @@ from sim.research.inputs import (
     parse_quantity,
     unit_of,
 )
-from sim.research.round_trips import DISH, Notes, Probe, lost_between, packet_probe
-from sim.research.study import EPOCH
-from sim.research.table_layout import Table, open_table
-from sim.research.time_columns import (
+from sim.scenario.time_columns import (
     TimeColumns,
     find_time,
     has_no_negative_times,

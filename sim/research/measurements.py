@@ -18,10 +18,10 @@ from meshd.base.intake.no_readings import NoReading, SkippedRows, doubtful_value
 from meshd.base.intake.text import describe
 from meshd.host.adapters.user_files import read_user_text
 from protocols.types import MILLISECOND
-from sim.research.inputs import parse_instant, reading
 from sim.research.measured_tables import database_probes, table_probes
 from sim.research.ping_logs import ping_probes
 from sim.research.round_trips import DISH, Notes, Probe, RoundTrips, packet_probe
+from sim.scenario.cells import parse_instant, reading
 
 _FORMATS = (
     "a table with a time and a round trip, `ping -D`, irtt's JSON, ping results of RIPE Atlas, or "

@@ -26,10 +26,10 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 from sim.report.paper_figures import PaperFigure, draw_series
 from sim.report.study_folder import Columns, Findings
-from sim.research.inputs import cells_of, parse_number, reading
 from sim.research.network import rain_shares
 from sim.research.rain import Rain
 from sim.research.study import Advance, Study, ignore_progress
+from sim.scenario.cells import cells_of, parse_number, reading
 
 TRACE_FILE = "trace.csv"
 """Name of the file that holds the trace in the output folder of `meshsim path`."""

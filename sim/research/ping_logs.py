@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 from protocols.types import MILLISECOND, SECOND, Instant
-from sim.research.inputs import parse_instant, parse_number, reading
 from sim.research.round_trips import Notes, Probe, lost_between, packet_probe
+from sim.scenario.cells import parse_instant, parse_number, reading
 
 _STAMP = re.compile(r"(?:\[?(\d{4}-\d\d-\d\d[ T][\d:.+-]*\dZ?|\d{10,19}(?:\.\d+)?)\]?:?(?: |$))*")
 """Pattern for the timestamps that `ping -D` or `ts` put before a line. It captures the last one."""

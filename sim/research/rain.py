@@ -16,7 +16,7 @@ from meshd.base.names import did_you_mean, fold
 from meshd.orbits.contacts.trajectory import FloatArray
 from meshd.orbits.sky import GroundStation
 from protocols.errors import InputError
-from sim.research.inputs import parse_number, reading
+from sim.scenario.cells import parse_number, reading
 
 ITU = "Rain fade: Recommendations ITU-R P.618-13, P.838-3, P.837-1 and P.839-2."
 """Attribution for the rain model, written to the `CITATION.md` of studies that use it."""

@@ -25,7 +25,8 @@ from meshd.host.adapters.user_files import read_user_text
 from meshd.orbits.contacts.trajectory import FloatArray
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import SECOND
-from sim.research.inputs import (
+from sim.research.table_layout import open_table
+from sim.scenario.cells import (
     cells_of,
     heading_with_unit,
     parse_instant,
@@ -34,8 +35,7 @@ from sim.research.inputs import (
     time_units,
     unit_of,
 )
-from sim.research.table_layout import open_table
-from sim.research.time_columns import (
+from sim.scenario.time_columns import (
     TimeColumns,
     find_time,
     has_no_negative_times,

@@ -37,7 +37,8 @@ from meshd.orbits.sky import GroundStation
 from meshd.orbits.sky.stations import check_station, great_circle_km, zenith
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Instant
-from sim.research.inputs import (
+from sim.research.tracks import Track
+from sim.scenario.cells import (
     IN_KM,
     cells_of,
     column_like,
@@ -50,8 +51,7 @@ from sim.research.inputs import (
     reading,
     unit_of,
 )
-from sim.research.time_columns import TimeColumns, find_time, second_column
-from sim.research.tracks import Track
+from sim.scenario.time_columns import TimeColumns, find_time, second_column
 
 FIXES_MAX = 2_000_000
 """Maximum number of positions in one track file."""

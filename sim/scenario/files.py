@@ -54,6 +54,7 @@ from sim.scenario.actions import (
 from sim.scenario.actions.base import PlacedAction
 from sim.scenario.dishes import with_access
 from sim.scenario.errors import ScenarioError, at_key, under_key
+from sim.scenario.job_table_entries import table_mistakes, with_plain_tables, with_table_defaults
 from sim.scenario.lineage import reuse_mistakes
 from sim.scenario.node_selection import link_ends
 from sim.scenario.own_functions import check_names, with_sources
@@ -203,7 +204,7 @@ def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
     Raises:
         ScenarioError: If the mapping is not a valid scenario.
     """
-    scenario: Scenario = _convert(data, Scenario)
+    scenario: Scenario = _convert(with_plain_tables(data), Scenario)
     check_scenario(scenario)
     if "sample_every" in data:
         return scenario
@@ -396,7 +397,7 @@ def action_from_mapping(data: dict[str, Any]) -> Action:
     Raises:
         ScenarioError: If the mapping is not a valid action. Its key path is the offending key.
     """
-    action: Action = _convert(data, Action)
+    action: Action = _convert(with_table_defaults(data), Action)
     _check_action(action, "")
     return action
 
@@ -481,6 +482,7 @@ def _check_submit(job: Submit, prefix: str) -> None:
     """Check the combinations of a job's keys. `prefix` begins each key path."""
     is_flow = job.count is not msgspec.UNSET
     mistakes = (
+        *table_mistakes(job),
         ("count", is_flow and not job.rate_hz, "several jobs need a rate: add `rate_hz`"),
         ("rate_hz", job.rate_hz and not is_flow, "a rate needs several jobs: add `count`"),
         ("arrivals", job.arrivals and not is_flow, "arrivals need `count` and `rate_hz`"),

@@ -1,4 +1,4 @@
-"""The files of orbits, bookings and workflows that a scenario names, in its folder or inline."""
+"""Files of orbits, bookings, workflows and jobs that a scenario names, on disk or inline."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from meshd.base.intake.text import Document, decode
 from meshd.host.adapters.sky_files import hypatia_files, read_sky_documents
+from meshd.host.adapters.user_files import read_user_text
 from meshd.orbits.contacts.booking_check import BookingList
 from meshd.orbits.sky.elements import RejectedEntry
 from meshd.orbits.sky.formats.hypatia import FILES
@@ -38,6 +39,12 @@ def read_documents(
             raise InputError("unreadable-file", f"{path} is a folder: pack it as one zip file")
         else:
             yield from read_sky_documents([path])
+
+
+def table_text(scenario: Scenario, folder: Path, name: str) -> str:
+    """Return the text of a table of jobs, or raise `InputError` if it cannot be read."""
+    inline = dict(scenario.inline_files or ())
+    return inline[name] if name in inline else read_user_text(folder / Path(name).expanduser())
 
 
 def catalog_contents(scenario: Scenario, path: Path) -> dict[str, bytes]:
@@ -72,11 +79,12 @@ def listed(value: NodeSelector) -> tuple[str, ...]:
 
 
 def named_files(scenario: Scenario) -> tuple[str, ...]:
-    """Return the names of the files in `bookings` and in the timeline's `publish-sky` actions."""
+    """Return the names of the files in `bookings`, `publish-sky` actions and tables of jobs."""
     actions = (each for each in scenario.timeline if isinstance(each, PublishSky))
     values = (getattr(action, field) for action in actions for field in FILE_FIELDS)
     names = (name for value in (scenario.bookings or (), *values) for name in listed(value))
-    return tuple(dict.fromkeys(names))
+    jobs = (each for each in (*scenario.jobs, *scenario.timeline) if isinstance(each, Submit))
+    return tuple(dict.fromkeys((*names, *(job.table for job in jobs if job.table))))
 
 
 def unused_inline_files(scenario: Scenario) -> list[str]:
@@ -107,6 +115,8 @@ def with_version_files(scenario: Scenario, path_of: Callable[[str], str]) -> Sce
         return tuple(paths.get(name, name) for name in listed(value))
 
     def moved_job(job: Submit) -> Submit:
+        if job.table:
+            return replace(job, table=paths.get(job.table, job.table))
         return replace(job, workflow=paths[job.workflow]) if job.workflow else job
 
     def moved_action(action: Action) -> Action:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
+from typing import cast
 
 import msgspec
 import numpy as np
@@ -37,9 +38,12 @@ from sim.scenario.actions import (
     Submit,
     TemporaryAction,
 )
+from sim.scenario.cells import reading
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
 from sim.scenario.errors import ScenarioError, at_key, under_key
 from sim.scenario.hardware import computers_of
+from sim.scenario.input_files import table_text
+from sim.scenario.job_tables import read_jobs, with_load
 from sim.scenario.laser_failures import laser_cuts
 from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.node_selection import affected_nodes, as_names, link_ends, select_nodes
@@ -133,6 +137,9 @@ def steps_of(
         ScenarioError: If a name, a pattern, a region or the `warning` is invalid.
     """
     at = entry.at
+    if isinstance(entry.action, Submit) and entry.action.table:
+        rng = rng or random_stream(seed, "arrivals", where)
+        return _table_jobs(entry.action, at, scenario, topology, rng, where, warn)
     action = _resolve_drawn(entry.action, topology, seed, where)
     if isinstance(action, Submit | Serve):
         action = _placed(action, scenario, topology.folder, where, warn)
@@ -366,6 +373,41 @@ def _jobs(
         warn(_unsent(where or "`submit`", len(times), job.count, scenario))
     single = msgspec.structs.replace(job, count=UNSET, rate_hz=UNSET, arrivals=UNSET)
     return [ScheduledAction(time, single) for time in times]
+
+
+def _table_jobs(
+    entry: Submit,
+    at: Instant,
+    scenario: Scenario,
+    topology: Topology,
+    rng: Random,
+    where: str,
+    warn: Callable[[str], None],
+) -> list[ScheduledAction]:
+    """Return a step for each job that the table of an action submits from the time `at`."""
+    key = f"{where}.table"
+    name = Path(entry.table or "").name
+    stations = topology.sky.stations if topology.sky else ()
+    given_ends = {end: getattr(entry, end) or topology.names[0] for end in ("source", "sink")}
+    resolve_nodes(msgspec.structs.replace(entry, **given_ends), topology.selectable, where)
+
+    def resolved(job: Submit) -> Submit:
+        job = cast(Submit, resolve_nodes(job, topology.selectable))
+        return cast(Submit, _placed(job, scenario, topology.folder, "", warn))
+
+    with at_key(key):
+        text = table_text(scenario, topology.folder, entry.table or "")
+        with reading("bad-csv", name):
+            rows = read_jobs(text, entry, stations, resolved, lambda note: warn(f"{name}: {note}"))
+            jobs = with_load(rows, entry.load or 1, rng)
+    steps = [ScheduledAction(at + after, job) for after, job in jobs if at + after < scenario.end]
+    if len(steps) < len(jobs):
+        last_s = (at + jobs[-1].after_ns - scenario.start) / SECOND
+        warn(
+            f"{name}: only {len(steps):,} of {len(jobs):,} jobs are submitted before the end, "
+            f"{scenario.duration}; the last is at {last_s:,.0f} s, so raise duration"
+        )
+    return steps
 
 
 def _packet(flow: PacketFlow, source: str, destination: str) -> Action:

@@ -526,7 +526,9 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     bookings: str | tuple[str, ...] | UnsetType = UNSET
     """Files of the passes that are booked from the start. A station with any uses no others."""
     inline_files: tuple[tuple[str, str], ...] | UnsetType = UNSET
-    """Name and text of files for `catalog`, `bookings` and `publish-sky`, in place of real ones."""
+    """Name and text of files for `catalog`, `bookings`, `publish-sky` and `table`, in place of
+    real ones.
+    """
     hardware: tuple[Hardware, ...] | UnsetType = UNSET
     """The slots, memory, speed and storage of the nodes that differ from the others."""
     laser_failures: LaserFailures | UnsetType = UNSET

@@ -162,8 +162,9 @@ def modelled_job(
     Raises:
         ScenarioError: If the action stands for several jobs, or has `on` and `id_of` is missing.
     """
-    if submit.count is not UNSET:
-        raise ScenarioError("this call makes one job: leave out `count`, or use `mesh.submit`")
+    if submit.count is not UNSET or submit.table:
+        key = "table" if submit.table else "count"
+        raise ScenarioError(f"this call makes one job: leave out `{key}`, or use `mesh.submit`")
     if submit.on and id_of is None:
         raise ScenarioError("a job with `on` needs the ids of its nodes: pass `id_of`")
     if submit.outputs_of or submit.reuse:

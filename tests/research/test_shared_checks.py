@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.base.intake.tables import TableRow, read_table
-from sim.research.inputs import (
+from sim.scenario.cells import (
     IN_KM,
     IN_MS,
     only_column_like,

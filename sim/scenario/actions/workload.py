@@ -171,6 +171,16 @@ class Submit(PlacedAction, frozen=True, kw_only=True, tag="submit"):
     """The shards, from 0, whose inputs differ from those of the job in `reuse`."""
     changed_stages: tuple[Annotated[int, Meta(ge=1)], ...] | UnsetType = UNSET
     """The stages, from 1, whose programs differ from those of the job in `reuse`."""
+    table: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """A CSV file next to the scenario with one job in each row, whose times count from `at`.
+
+    Its headings are keys of a job, and the other keys here are their defaults. `shards` is then 1
+    by default, `to` is the node in `from`, and a place in the table can replace `from`.
+    """
+    columns: dict[str, str] | UnsetType = UNSET
+    """The column of `table` that gives each key, or a weighted sum like `0.5 + 0.03 * tokens`."""
+    load: Annotated[float, Meta(gt=0, le=1_000)] | UnsetType = UNSET
+    """Mean number of jobs for each row of `table`, in the same span of time. The default is 1."""
 
     @property
     def shards_in_all(self) -> int:

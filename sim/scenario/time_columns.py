@@ -18,7 +18,7 @@ from meshd.base.intake.zones import (
     zone_in_remarks,
 )
 from protocols.types import SECOND
-from sim.research.inputs import column_like, parse_instant
+from sim.scenario.cells import column_like, parse_instant
 
 _FRACTIONS = {
     "MS|MSECS?|MILLIS|MILLISEC(OND)?S?": 3,

@@ -1,0 +1,88 @@
+"""Prepares and checks the entries of a scenario that take their jobs from a `table`.
+
+Rows and DataFrames from Python become inline CSV files, so that one reader serves all tables, and
+a run's folder and a sweep's workers receive them with the scenario.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import timedelta
+from os import PathLike, fspath
+from typing import Any
+
+from meshd.base.names import did_you_mean
+from sim.scenario.actions import Submit
+from sim.scenario.errors import ScenarioError
+from sim.scenario.job_columns import COLUMN_KEYS
+from sim.scenario.times import from_numpy
+
+
+def with_plain_tables(scenario: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a scenario's dictionary in which each `table` names a file and has its defaults.
+
+    Raises:
+        ScenarioError: If a table is not a path, a list of dictionaries or a DataFrame.
+    """
+    data = dict(scenario)
+    files = []
+
+    def plain(entry: Any, where: str) -> Any:
+        if not isinstance(entry, Mapping) or entry.get("table") is None:
+            return entry
+        table = entry["table"]
+        if not isinstance(table, str | PathLike):
+            files.append([where, _as_csv(table, f"{where}.table")])
+            table = where
+        return with_table_defaults({**entry, "table": fspath(table)})
+
+    for key in ("jobs", "timeline"):
+        if isinstance(entries := data.get(key), list | tuple):
+            data[key] = [plain(each, f"{key}[{index}]") for index, each in enumerate(entries)]
+    if files:
+        others = (each for each in data.get("inline_files", ()) if each[0] not in dict(files))
+        data["inline_files"] = [*others, *files]
+    return data
+
+
+def with_table_defaults(entry: dict[str, Any]) -> dict[str, Any]:
+    """Fill in the required keys of a job that an entry with a `table` may leave out."""
+    return {"from": "", "to": "", "shards": 1} | entry if "table" in entry else entry
+
+
+def table_mistakes(job: Submit) -> Iterator[tuple[str, object, str]]:
+    """Yield each rule about `table` as its key, whether the job breaks it, and a message."""
+    for key in ("columns", "load"):
+        yield key, getattr(job, key) and not job.table, "it needs a file in `table`"
+    for key in ("count", "rate_hz", "arrivals", "id", "workflow", "published", "outputs_of"):
+        yield key, job.table and getattr(job, key), f"`table` determines this: remove `{key}`"
+    for key in job.columns or ():
+        message = f"no column can give {key!r}{did_you_mean(key, COLUMN_KEYS)}"
+        yield f"columns.{key}", key not in COLUMN_KEYS, message
+
+
+def _as_csv(table: Any, where: str) -> str:
+    """Write rows or a DataFrame as CSV. A frame's index is a column if it has a name or times."""
+    if hasattr(table, "reset_index"):
+        if table.index.dtype.kind in "mM" and not table.index.name:
+            table = table.rename_axis("at")
+        table = table.reset_index(drop=not any(table.index.names)).to_dict("records")
+    rows = list(table) if isinstance(table, Iterable) else []
+    if not rows or not all(isinstance(row, Mapping) for row in rows):
+        advice = "give the path of a CSV file, a list of dictionaries or a DataFrame"
+        raise ScenarioError(f"the table has no rows with named columns: {advice}", where)
+    headings = list(dict.fromkeys(key for row in rows for key in row))
+    text = io.StringIO()
+    writer = csv.writer(text, delimiter="\t", lineterminator="\n")
+    writer.writerow(headings)
+    writer.writerows([_cell(row.get(key)) for key in headings] for row in rows)
+    return text.getvalue()
+
+
+def _cell(value: Any) -> str:
+    value = from_numpy(value)
+    if isinstance(value, timedelta):
+        return f"{value.total_seconds()} s"
+    return "" if value is None or str(value) in ("<NA>", "NaT") else str(value)
