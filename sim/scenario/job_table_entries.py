@@ -10,7 +10,7 @@ import csv
 import io
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
-from os import PathLike, fspath
+from pathlib import PurePath
 from typing import Any
 
 from meshd.base.names import did_you_mean
@@ -33,10 +33,10 @@ def with_plain_tables(scenario: Mapping[str, Any]) -> dict[str, Any]:
         if not isinstance(entry, Mapping) or entry.get("table") is None:
             return entry
         table = entry["table"]
-        if not isinstance(table, str | PathLike):
+        if not isinstance(table, str | PurePath):
             files.append([where, _as_csv(table, f"{where}.table")])
             table = where
-        return with_table_defaults({**entry, "table": fspath(table)})
+        return with_table_defaults({**entry, "table": str(table)})
 
     for key in ("jobs", "timeline"):
         if isinstance(entries := data.get(key), list | tuple):
