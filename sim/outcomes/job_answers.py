@@ -62,7 +62,12 @@ def submission_of(
     user: str = "",
     inputs: PatternInputs | None = None,
 ) -> ClientRequest:
-    """Return the request that submits the job of a log. The keywords are as in `World.submit`."""
+    """Note a job's deadline in its log, and return the request that submits it.
+
+    The keywords are as in `World.submit`.
+    """
+    if not spec.outputs_of:  # The deadline of a job that follows another begins later.
+        log.deadline = log.at + round(spec.deadline_s * SECOND)
     labels = inputs.labels if inputs else ()
     body = JobSubmission(
         job=id or log.job,

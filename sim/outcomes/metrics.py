@@ -10,8 +10,10 @@ from statistics import median
 from typing import NamedTuple, TypeAlias
 
 from meshd.base.names import did_you_mean
+from meshd.scheduler.jobs.lateness import MEANINGS
 from protocols.types import MICROSECOND, MILLISECOND, SECOND
 from sim.engine.frame_tally import FrameKind
+from sim.outcomes.deadlines import UNDECIDED, Verdicts
 from sim.outcomes.durations import (
     Durations,
     PacketTime,
@@ -162,6 +164,10 @@ class _Figures:
         return nan if isnan(self.last(metric)) else inf
 
     @cached_property
+    def verdicts(self) -> Verdicts:
+        return Verdicts.of(self.outcome)
+
+    @cached_property
     def path_changes(self) -> int:
         """The number of packets whose path differs from the previous one between the same nodes."""
         last: dict[tuple[str, str, bool], tuple[str, ...]] = {}
@@ -217,6 +223,11 @@ def _counted(meanings: dict[str, str]) -> dict[str, tuple[str, _Measure]]:
         return lambda figures: figures.outcome.counters.get(name, nan)
 
     return {name: (meaning, measure(name)) for name, meaning in meanings.items()}
+
+
+def _late(cause: str) -> tuple[str, _Measure]:
+    """Define the metric `late.<cause>`."""
+    return f"late jobs, of which each {MEANINGS[cause]}", lambda f: f.verdicts.counts[cause]
 
 
 def _traffic(kind: FrameKind, frames: str) -> dict[str, tuple[str, _Measure]]:
@@ -316,6 +327,15 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         "jobs that were cancelled, or have not ended by the end of the run",
         lambda f: len(f.times("job_s").unfinished),
     ),
+    "jobs_undecided": (
+        "jobs that have not ended and whose deadlines lie beyond the end of the run",
+        lambda f: f.verdicts.counts[UNDECIDED],
+    ),
+    "on_time": (
+        "share of the jobs that completed by their deadlines, without the undecided ones, 0 to 1",
+        lambda f: f.verdicts.on_time_share,
+    ),
+    **{f"late.{cause}": _late(cause) for cause in MEANINGS},
     "shards_delivered": (
         "shards whose result reached the sink, directly or through later stages",
         lambda f: sum(job.delivered for job in f.outcome.jobs),

@@ -225,6 +225,10 @@ class JobOutcome(msgspec.Struct, frozen=True):
     """The name of each shard's stage, if the job has several."""
     warnings: tuple[str, ...] = ()
     """The warnings that a daemon gives about the job, and the reason if it was refused."""
+    deadline: Instant | None = None
+    """The time by which the job had to complete, or None if the run has not recorded it."""
+    late_cause: str = ""
+    """The cause that the coordinator has named when the job missed its deadline, or ""."""
 
     @property
     def size(self) -> int:

@@ -10,6 +10,7 @@ import msgspec
 
 from meshd.base.names import some_names
 from protocols.types import SECOND
+from sim.outcomes.deadlines import Verdicts
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
 from sim.outcomes.load import Congestion
 from sim.outcomes.metrics import RANKS, RunMetrics
@@ -282,6 +283,8 @@ def _job_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     rows = [("jobs", f"{jobs}; {shards} shards delivered, {got['shards_replaced']:.0f} replaced")]
     if outcome.jobs:
         rows.append(("job time", _spread(result, "job_s", "s", ("p50", "worst"))))
+    if verdicts := Verdicts.of(outcome).summary:
+        rows.append(("on time", verdicts))
     return rows
 
 

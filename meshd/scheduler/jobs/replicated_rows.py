@@ -33,7 +33,7 @@ from meshd.scheduler.jobs.states import (
 from meshd.scheduler.replication.raft import HEAD_KEY
 from meshd.scheduler.replication.state import END_KEY
 from protocols.appended import LastFieldOptional, shortened
-from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_, Text
+from protocols.bounds import ROW_BYTES_MAX, Code, Nanoseconds, Node_, Text
 from protocols.errors import UNREADABLE
 from protocols.guard import Incarnation, Row, Term
 from protocols.job import Requester
@@ -110,13 +110,14 @@ class LedJob(Protocol):
 class JobEnd(LastFieldOptional, frozen=True):
     """The replicated record of a job's final status, error code and end time."""
 
-    optional_items = 2
+    optional_items = 3
 
     status: JobStatus
     code: str
     ended_at: Nanoseconds
     cancelled_by: Requester | None = None
     run_warnings: RunWarnings | None = None
+    late_cause: Code | None = None
 
 
 job_ends: msgspec.msgpack.Decoder[JobEnd] = msgspec.msgpack.Decoder(JobEnd)
@@ -204,7 +205,9 @@ def founders_row(incarnations: Mapping[NodeId, Incarnation]) -> dict[str, bytes]
 
 def end_row(row: JobRow) -> dict[str, bytes]:
     """Return the replicated row that records how and when a job ended."""
-    end = JobEnd(row.status, row.code, row.ended_at, row.cancelled_by, row.run_warnings)
+    end = JobEnd(
+        row.status, row.code, row.ended_at, row.cancelled_by, row.run_warnings, row.late_cause
+    )
     return {END_KEY: msgspec.msgpack.encode(shortened(end))}
 
 
@@ -398,6 +401,7 @@ def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:
         ended_at=end.ended_at,
         cancelled_by=end.cancelled_by,
         run_warnings=end.run_warnings or row.run_warnings,
+        late_cause=end.late_cause,
     )
 
 

@@ -143,7 +143,7 @@ class Following(msgspec.Struct, frozen=True, array_like=True):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 12
+    optional_items = 13
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -183,6 +183,8 @@ class JobRow(LastFieldOptional, frozen=True):
     """The `reuse` of `spec` while the row is encoded (see `encode_job_row`); else None."""
     run_warnings: RunWarnings | None = None
     """The coordinator's reasons to doubt the job's results, or None if it has none."""
+    late_cause: Code | None = None
+    """The `LateCause` for which the job has missed its deadline, or None if none is known."""
 
     @property
     def reuses(self) -> bool:

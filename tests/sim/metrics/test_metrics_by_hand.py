@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 from pytest import approx
 
+from meshd.scheduler.jobs.lateness import LateCause
 from sim.outcomes.metrics import METRICS, RANKS, TIMES
 from tests.sim.metrics.small_runs import FRAME_METRICS, LINE, PAIR, THIN, flow, run
 
@@ -24,6 +25,9 @@ WORKFLOW_METRICS = {metric for metric in METRICS if metric.startswith("workflow_
 
 TOKEN_METRICS = {"tokens_per_s", *(f"first_token_ms_{rank}" for rank in RANKS)}
 """The metrics of a language model. `test_token_costs.py` works them out by hand."""
+
+DEADLINE_METRICS = {"on_time", "jobs_undecided", *(f"late.{cause}" for cause in LateCause)}
+"""The metrics of deadlines. `test_deadlines.py` and `test_late_causes.py` check them."""
 
 CLIENT_METRICS = {metric for metric in METRICS if metric.startswith("client_")}
 """The metrics that need a client. `test_client_metrics.py` works them out by hand."""
@@ -311,6 +315,7 @@ def test_metrics_have_the_values_worked_out_by_hand(name):
 def test_every_metric_has_a_value_worked_out_by_hand():
     checked = {metric for case in CASES.values() for metric in case.expected}
     checked |= {*FRAME_METRICS, "packets_looped"}  # in `test_frame_counts.py`
+    checked |= DEADLINE_METRICS
     assert checked | POWER_METRICS | WORKFLOW_METRICS | TOKEN_METRICS | CLIENT_METRICS == set(
         METRICS
     )

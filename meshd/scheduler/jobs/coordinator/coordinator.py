@@ -39,8 +39,10 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.job_blobs import JobBlobs
 from meshd.scheduler.jobs.coordinator.job_log import JobLog
 from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
+from meshd.scheduler.jobs.coordinator.late_causes import LateAnalysis
 from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.coordinator.lifecycle import JobEvent, JobState
+from meshd.scheduler.jobs.coordinator.node_limits import NodeLimits
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.setbacks import Damage
 from meshd.scheduler.jobs.coordinator.sink_failover import SinkFailover
@@ -64,6 +66,7 @@ from meshd.scheduler.jobs.guardian.events import (
 )
 from meshd.scheduler.jobs.guardian.replicator import QUORUM_LOST, JobReplicator
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
+from meshd.scheduler.jobs.lateness import JOB_LATE
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.replicated_rows import (
     end_of,
@@ -146,6 +149,7 @@ class JobCoordinator:
         self._ownership = ownership
         self._rng = rng
         self._loads = loads
+        self._limits = NodeLimits(loads)
         self._replicator = replicator
         self.store = JobStore(me, cluster.steady)
         rule = OwnPlacement(placement, rng, cluster.directory.name_of) if placement else None
@@ -406,7 +410,7 @@ class JobCoordinator:
             self._loads.on_ran(node, sort_of(work), claim_ns, finished.wall_ns, now, group)
             took_ns = self._loads.unslowed_ns(node, finished.wall_ns, now)
             self.broker.learn(job.row.spec, shard, took_ns)
-            job.on_measured(took_ns)
+            job.on_measured(finished.shard, took_ns, now)
 
     def on_child_report(self, source: NodeId, report: ChildReport, now: Instant) -> list[Effect]:
         """Take the outcomes that the host of a child job reports, unless the child was given up."""
@@ -489,7 +493,9 @@ class JobCoordinator:
     # --- other events and timers ----------------------------------------------------------------
 
     def on_load_changed(self, node: NodeId, now: Instant) -> None:
-        """Call the jobs that wait for a node, if it has room again."""
+        """Record what limits a node, and call the jobs that wait for it if it has room again."""
+        if self.store.running:
+            self._limits.observe(node, now)
         if self.queue and self._loads.has_room(node, now):
             self.queue.on_room(node, now)
 
@@ -574,7 +580,9 @@ class JobCoordinator:
         if job.awaits_acceptance and job.has_timed_out(now):
             return self._end(job, JobStatus.CANCELLED, WITHDRAWN, now)
         if job.deadline <= now:
-            return self._end(job, JobStatus.FAILED, "deadline", now)
+            cause = LateAnalysis(job, self.broker, self._loads, self._limits, now).cause().value
+            note = Note(JOB_LATE, {"job": job.name, "cause": cause})
+            return [note, *self._end(job, JobStatus.FAILED, "deadline", now, late_cause=cause)]
         effects = self._sink_failover.on_timeout(job, now) if job.has_timed_out(now) else []
         if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
             self._sink_failover.review(job, now)
@@ -770,9 +778,11 @@ class JobCoordinator:
         now: Instant,
         cause: JobEvent = JobEvent.STOPPED,
         by: Requester | None = None,
+        late_cause: str | None = None,
     ) -> list[Effect]:
         """End a job immediately or, if it is replicated, propose the end to its Raft group."""
         row = replace(job.row, status=status, code=code, ended_at=now, cancelled_by=by)
+        row = replace(row, late_cause=late_cause)
         self.store.begin_ending(job, cause)
         self.queue.remove(job, now)
         if self._replicator.is_replicated(job.name):
@@ -796,6 +806,8 @@ class JobCoordinator:
         self.queue.remove(job, now)
         self._blobs.release(job)
         self._replicator.end_search(job.name)
+        if not self.store.running:
+            self._limits.clear()
         return [*effects, *self._end_children(job, now)]
 
 

@@ -119,6 +119,8 @@ class ActiveJob:
     """The latest batch size of each node that has been given a batch of this job's shards."""
     overdue: dict[int, Instant] = field(default_factory=dict)
     """The start of each run that its holder has reported as taking longer than expected."""
+    finished_at: dict[int, Instant] = field(default_factory=dict)
+    """The time at which the end of each row's latest run was reported."""
     ready: ReadyRows = field(default_factory=ReadyRows)
     """The waiting rows that may have their inputs, in the order of placement."""
     lookups_at: Instant | None = None
@@ -315,6 +317,7 @@ class ActiveJob:
         self.awaits_acceptance = False
         self.reuse = None
         self.lookups_at = None
+        self.finished_at.clear()
 
     def fail(self, code: str) -> None:
         """Record that the job cannot complete, so that the coordinator ends it with `code`."""
@@ -424,8 +427,9 @@ class ActiveJob:
         """Record the total size of the blobs that each guardian copies."""
         self.copied_bytes = copied_bytes
 
-    def on_measured(self, took_ns: Duration) -> None:
-        """Add the run time of a shard to the job's moving average."""
+    def on_measured(self, number: int, took_ns: Duration, now: Instant) -> None:
+        """Record the end of a row's run, and add its run time to the job's moving average."""
+        self.finished_at[number] = now
         self.run_ns = max(1, (7 * (self.run_ns or took_ns) + took_ns) // 8)
 
     def on_running(self, number: int, since: Instant) -> None:

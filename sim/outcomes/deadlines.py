@@ -1,0 +1,67 @@
+"""Counts the jobs that have met their deadlines, and the others by the cause of their miss."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from math import floor, nan
+
+from meshd.scheduler.jobs.lateness import LateCause
+from protocols.types import Instant
+from sim.outcomes.outcome import JobOutcome, Outcome
+
+ON_TIME = "on_time"
+"""The verdict on a job that has completed by its deadline, and the name of their share."""
+
+UNDECIDED = "undecided"
+"""The verdict on a job that has not ended, and whose deadline lies beyond the end of the run."""
+
+
+def verdict_of(job: JobOutcome, finish: Instant) -> str:
+    """Return `ON_TIME`, `UNDECIDED` or the cause of a job's miss, for a run that ends at `finish`.
+
+    A job that was refused or cancelled, or has failed before its deadline, has the cause "other".
+    """
+    if job.status == "completed":  # A coordinator completes no job after its deadline.
+        return ON_TIME
+    if job.late_cause:
+        return job.late_cause
+    is_due = job.deadline is not None and job.deadline <= finish
+    return LateCause.OTHER.value if is_due or job.ended_at is not None else UNDECIDED
+
+
+@dataclass(frozen=True, slots=True)
+class Verdicts:
+    """The number of a run's jobs with each verdict of `verdict_of`."""
+
+    counts: Counter[str]
+
+    @classmethod
+    def of(cls, outcome: Outcome) -> Verdicts:
+        return cls(Counter(verdict_of(job, outcome.finish) for job in outcome.jobs))
+
+    @property
+    def on_time_share(self) -> float:
+        """The share of the decided jobs that were on time, or NaN if none is decided."""
+        decided = self.counts.total() - self.counts[UNDECIDED]
+        return self.counts[ON_TIME] / decided if decided else nan
+
+    @property
+    def late(self) -> dict[str, int]:
+        """The number of misses with each cause that has occurred, the most frequent first."""
+        counts = self.counts.most_common()
+        return {cause: count for cause, count in counts if cause not in (ON_TIME, UNDECIDED)}
+
+    @property
+    def summary(self) -> str:
+        """The share and the causes in words, or "" if no job has missed its deadline."""
+        if not self.late:
+            return ""
+        undecided = self.counts[UNDECIDED]
+        decided = self.counts.total() - undecided
+        percent = floor(1_000 * self.counts[ON_TIME] / decided) / 10
+        causes = ", ".join(f"{count:,} {cause}" for cause, count in self.late.items())
+        text = f"{percent:g}% ({self.counts[ON_TIME]:,} of {decided:,}); late: {causes}"
+        if undecided:
+            text += f"; {undecided:,} left out, whose deadline is after the run's end"
+        return text

@@ -1,0 +1,48 @@
+"""The share of jobs that are on time, and the counts of the others, worked out by hand."""
+
+from __future__ import annotations
+
+from math import isnan
+
+from sim.outcomes.result import result_rows
+from tests.sim.metrics.small_runs import PAIR, run
+
+QUICK = '{ from = "a", to = "a", shards = 1, estimate_s = 1, at = "2s" }'
+ENDLESS = '{ from = "a", to = "a", shards = 1, estimate_s = 100, at = "12s" }'
+TOO_LONG = '{ from = "a", to = "a", shards = 1, estimate_s = 5, deadline_s = 2, at = "5s" }'
+
+
+def with_jobs(*jobs: str) -> str:
+    return f"{PAIR}jobs = [{', '.join(jobs)}]\n"
+
+
+def late(metrics: dict[str, float]) -> dict[str, float]:
+    return {name: count for name, count in metrics.items() if name.startswith("late.") and count}
+
+
+def test_a_job_that_may_still_meet_its_deadline_counts_neither_way_and_is_named() -> None:
+    result, outcome = run(with_jobs(QUICK, TOO_LONG, ENDLESS))
+    assert (result.metrics["on_time"], result.metrics["jobs_undecided"]) == (0.5, 1)
+    assert late(result.metrics) == {"late.too_long": 1}
+    assert dict(result_rows(result, outcome))["on time"] == (
+        "50% (1 of 2); late: 1 too_long; 1 left out, whose deadline is after the run's end"
+    )
+    assert isnan(run(with_jobs(ENDLESS))[0].metrics["on_time"])
+
+
+def test_a_job_is_late_although_its_coordinator_has_died_or_never_got_it() -> None:
+    kill = 'timeline = [{ at = "6s", do = "kill", nodes = "a" }]\n'
+    result, _ = run(kill + with_jobs(QUICK, TOO_LONG.replace("{", "{ guardians = 1,"), ENDLESS))
+    assert (result.metrics["on_time"], result.metrics["jobs_undecided"]) == (1 / 3, 0)
+    assert late(result.metrics) == {"late.other": 2}
+
+
+def test_a_script_can_count_the_misses_during_the_run() -> None:
+    script = """
+async def experiment(mesh):
+    for at in (6, 8):
+        await mesh.run_until(at)
+        mesh.measure(f"missed_at_{at}", len(mesh.recorder.missed))
+"""
+    result, _ = run(with_jobs(QUICK, TOO_LONG), script=script)
+    assert (result.metrics["missed_at_6"], result.metrics["missed_at_8"]) == (0, 1)
