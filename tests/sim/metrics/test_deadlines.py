@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from math import isnan
 
+from meshd.core import Note, ReportJob
+from meshd.scheduler.jobs.lateness import JOB_LATE
+from protocols.types import JobId, NodeId
+from sim.outcomes.recorder import JobLog, OutcomeRecorder
 from sim.outcomes.result import result_rows
 from tests.sim.metrics.small_runs import PAIR, run
 
@@ -37,12 +41,13 @@ def test_a_job_is_late_although_its_coordinator_has_died_or_never_got_it() -> No
     assert late(result.metrics) == {"late.other": 2}
 
 
-def test_a_script_can_count_the_misses_during_the_run() -> None:
-    script = """
-async def experiment(mesh):
-    for at in (6, 8):
-        await mesh.run_until(at)
-        mesh.measure(f"missed_at_{at}", len(mesh.recorder.missed))
-"""
-    result, _ = run(with_jobs(QUICK, TOO_LONG), script=script)
-    assert (result.metrics["missed_at_6"], result.metrics["missed_at_8"]) == (0, 1)
+def test_the_recorder_counts_each_miss_once_as_soon_as_it_is_known() -> None:
+    recorder = OutcomeRecorder(str)
+    late_job, failed, completed = map(JobId, "abc")
+    for job in (late_job, failed, completed):
+        recorder.jobs[job] = JobLog(job, NodeId("n"), 0, 1)
+    recorder.record(Note(JOB_LATE, {"job": late_job, "cause": "slots"}), 1)
+    assert recorder.missed == {late_job}
+    for job, what in ((late_job, "failed"), (failed, "failed"), (completed, "completed")):
+        recorder.record(ReportJob(job, what), 2)
+    assert recorder.missed == {late_job, failed}
