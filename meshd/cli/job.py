@@ -398,6 +398,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
                 "status",
                 f"{describe_status(answer)}{': ' + answer['message'] if answer['message'] else ''}",
             ),
+            *([("late", answer["late_message"])] if answer.get("late_message") else []),
             *([("shards", describe_counts(answer))] if answer["status"] == "running" else []),
             *([("reused", format_count(answer["reused"], "shard"))] if may_reuse(answer) else []),
             *([("waits for", wait)] if wait else []),

@@ -16,7 +16,7 @@ from meshd.queries.job_start import predict_start
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND, Duration, Instant, JobId
-from sim.engine.requests import Answer, ClientRequest, RequestWatcher
+from sim.engine.requests import UNDECIDED_CODES, Answer, ClientRequest, RequestWatcher
 from sim.outcomes.recorder import JobLog, OutcomeRecorder
 from sim.scenario.published_inputs import PatternInputs
 
@@ -43,6 +43,8 @@ class StartWatcher(RequestWatcher):
         if isinstance(answer, RequestRefusal):
             log.refusal = log.refusal or (self._now(), answer.code)
             log.warnings = (answer.message,)
+            if answer.code not in UNDECIDED_CODES:
+                self._recorder.count_miss(log)
             return
         assert isinstance(answer, JobAdmitted)
         started = self._recorder.jobs.get(self._recorder.job_key(answer.job, log.node), log)

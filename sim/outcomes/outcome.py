@@ -255,6 +255,8 @@ class ShardRun(msgspec.Struct, frozen=True, array_like=True):
     code: str = ""
     """The outcome of the run: "ok", an error code, or "" if it has not ended."""
     slots: int = 1
+    node_slots: int = 0
+    """Number of the slots that the node has, or 0 if the run has not recorded it."""
 
 
 class WorkflowOutcome(msgspec.Struct, frozen=True):

@@ -34,7 +34,7 @@ JOBS = ("job", "name", "node", "at_ns", "after_s", "what", "shard", "holder", "c
 
 JOB_TIMES = (
     *("job", "name", "node", "submitted_at_ns", "submitted_after_s", "job_s", "ending"),
-    *("status", "code", "shards", "shards_delivered", "shards_replaced"),
+    *("status", "code", "shards", "shards_delivered", "shards_replaced", "late_cause"),
 )
 """Column names of `job_times.csv`, which has one row per job."""
 
@@ -116,7 +116,7 @@ def _job_times(jobs: Iterable[JobOutcome], outcome: Outcome) -> Rows:
         yield (
             *(job.job, job.name, job.node, *_instant(job.submitted_at, outcome)),
             *(time_ns / SECOND, ending, job.status, job.code),
-            *(job.size, job.delivered, job.replaced),
+            *(job.size, job.delivered, job.replaced, job.late_cause),
         )
 
 

@@ -29,6 +29,7 @@ class ShardRunLog:
             return
         job, number, _ = shard.run.rsplit("/", 2)
         run = ShardRun(host.name, job, int(number), now, now, now)
+        run = replace(run, node_slots=host.config.work.slots)
         runner = host.running.scheduler.runner
         for lease, task in runner.schedule.view()[0].items():
             if (held := runner.held.get(lease)) and held.run == shard.run:

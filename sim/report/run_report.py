@@ -29,6 +29,7 @@ from sim.report.flow_report import flow_plots, programs_html
 from sim.report.flow_scene import scene_of
 from sim.report.html import Markup
 from sim.report.job_plots import job_label, job_plots
+from sim.report.late_plot import LATE, late_plot
 from sim.report.load_plots import congestion_html, has_load, load_plots
 from sim.report.map_data import MapData
 from sim.report.map_plot import map_plot
@@ -89,6 +90,7 @@ KEY_METRICS = {
     "jobs_completed": "Jobs completed",
     "jobs_failed": "Jobs failed",
     "jobs_unfinished": "Jobs unfinished",
+    "on_time": "Jobs on time",
     "job_s_p50": "Job time, median",
     "job_s_worst": "Job time, worst",
     "client_jobs_completed": "Client jobs completed",
@@ -166,7 +168,7 @@ def report_of(run: SavedRun) -> str:
     marks = html.paragraph(marks) if actions_of(outcome) else ""
     plots = [plot for plot in run_plots(outcome, run.chart) if not plot.is_blank]
     overview = [plot for plot in plots if plot.name == OVERVIEW]
-    others = [plot for plot in plots if plot.name != OVERVIEW]
+    others = [plot for plot in plots if plot.name not in (OVERVIEW, LATE)]
     return html.page(
         f"{verdict_text(record)}: {record.scenario}, {record.driver}, seed {record.seed}",
         _header(record, outcome),
@@ -175,6 +177,7 @@ def report_of(run: SavedRun) -> str:
         html.question_block(scenario.question, scenario.method, scenario.expectation),
         html.figures(overview),
         html.key_figures(_key_metrics(record, is_loaded=has_load(outcome, congestion))),
+        html.figures([plot for plot in plots if plot.name == LATE]),
         html.section("Program logs", program_timeline_html(run)),
         html.section("Expectations", expectations_html(record)),
         html.section("Corrected figures", corrections_html(run.record, record)),
@@ -206,6 +209,7 @@ def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
         return [*flow_plots(outcome, series, clock), *map_plot(chart, outcome)]
     return [
         *overview_plot(outcome),
+        *late_plot(outcome, series, chart, clock),
         *map_plot(chart, outcome),
         *contact_plots(outcome, clock),
         *load_plots(outcome, series, clock),
@@ -340,6 +344,7 @@ def _capped(note: str, file: str) -> str:
 def _job(job: JobOutcome, finish: Instant) -> tuple[str | float, ...]:
     timing = job_timing(job, finish)
     status = f"{job.status}, {job.code}" if job.code else job.status
+    status += f" ({job.late_cause})" if job.late_cause else ""
     if timing.ending == "failed" and job.ended_at is not None:
         status += f", after {format_number((job.ended_at - job.submitted_at) / SECOND)} s"
     return (

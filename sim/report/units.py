@@ -38,6 +38,8 @@ def unit_of(metric: str) -> str:
 
     For example, `latency_ms_p50` gives "ms" and `traffic_bytes_s` gives "B/s".
     """
+    if metric == "on_time":
+        return SHARE
     parts = metric.rpartition(".")[2].split("_")
     while len(parts) > 1 and parts[-1] in _STATISTICS:
         parts.pop()

@@ -45,6 +45,11 @@ MEANINGS: Mapping[str, str] = {
 """The words that say what has happened to a job with each cause."""
 
 
+def describe_cause(cause: str | None) -> str:
+    """Return a sentence about a late job, or "" without a cause. A later release may add causes."""
+    return f"it {MEANINGS.get(cause, 'was held up')} [{cause}]" if cause else ""
+
+
 def main_cause(
     allowed_ns: Duration, work_ns: Duration, delays: Mapping[LateCause, float]
 ) -> LateCause:

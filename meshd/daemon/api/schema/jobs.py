@@ -191,6 +191,13 @@ class JobSummary(msgspec.Struct):
     """Identity of the earlier job whose shards this one may reuse, or null."""
     reused: int
     """Number of shards that take the output of an earlier run instead of running."""
+    late_cause: str | None
+    """The main cause for which the job missed its deadline, as far as its coordinator knew it:
+    `no_contact`, `uplink`, `lasers`, `slots`, `power`, `heat`, `downlink`, `too_long` or `other`.
+    It is null if the job has not missed it, or if a node of release 0.10.0 or earlier led it then.
+    """
+    late_message: str
+    """Human-readable explanation of `late_cause`; empty if there is none."""
 
 
 class RetriedJob(JobSummary):

@@ -201,7 +201,13 @@ class LateAnalysis:
         route = self._router.predict(source, target, at)
         if route is None or not route.hops:
             return otherwise
-        sites = map(self._cluster.directory.site, route.path)
-        lasers = map(all, pairwise(map(self._cluster.geometry.is_satellite, sites)))
+        lasers = map(all, pairwise(map(self._is_in_orbit, route.path)))
         _, is_laser = min(zip(link_rates_bps(self._router, route), lasers, strict=True))
         return LateCause.LASERS if is_laser else otherwise
+
+    def _is_in_orbit(self, node: NodeId) -> bool:
+        """Return whether a node is a satellite. Without orbits, the job's ends are stations."""
+        geometry = self._cluster.geometry
+        site = self._cluster.directory.site(node)
+        is_end = node in (self._me, self._job.sink) and geometry.plane_of(site) is None
+        return geometry.is_satellite(site) and not is_end
