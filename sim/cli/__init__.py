@@ -26,6 +26,7 @@ from sim.cli import (
     replay,
     run,
     scenarios,
+    size,
     swarm,
     sweep,
     terminals,
@@ -74,7 +75,7 @@ for section, kind, commands in (
     (
         "Run experiments",
         _Simulating,
-        (run.run, sweep.sweep, emulate.emulate, judge.judge, grade.grade),
+        (run.run, sweep.sweep, size.size, emulate.emulate, judge.judge, grade.grade),
     ),
     (
         "Study a constellation",

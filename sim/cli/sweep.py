@@ -156,13 +156,12 @@ def sweep(
     """
     folder = out
     try:
-        if dask and processes is not None:
-            raise InputError("bad-options", "give --processes or --dask, not both")
+        check_worker_options(processes, dask)
         with interruptible():
             prepared = prepare_sweep(scenario, driver, seeds, changes or [], out)
             folder = prepared.folder
             plan = prepared.plan
-            workers = _workers(plan.driver, processes, dask)
+            workers = choose_workers(plan.driver, processes, dask)
             with _progress() as report:
                 failed = run_sweep(prepared, workers, report)
             summary = _sum_up(folder, plan)
@@ -174,7 +173,13 @@ def sweep(
         raise typer.Exit(EXIT_UNMET)
 
 
-def _workers(driver: str, processes: int | None, dask: str) -> Workers:
+def check_worker_options(processes: int | None, dask: str) -> None:
+    """Raise "bad-options" if both local processes and a Dask cluster are asked for."""
+    if dask and processes is not None:
+        raise InputError("bad-options", "give --processes or --dask, not both")
+
+
+def choose_workers(driver: str, processes: int | None, dask: str) -> Workers:
     """Choose the workers of a sweep. The emulator runs in real time, so its runs take turns.
 
     Raises:

@@ -96,13 +96,20 @@ class Sweep(NamedTuple):
     trials: Sequence[Trial]
 
 
-def run_sweep(sweep: Sweep, workers: Workers, report: ProgressCallback) -> list[FailedTrial]:
+def run_sweep(
+    sweep: Sweep,
+    workers: Workers,
+    report: ProgressCallback,
+    is_enough: Callable[[], bool] = lambda: False,
+) -> list[FailedTrial]:
     """Execute the runs that are missing from the sweep's folder, and return those that failed.
 
     The function is safe to interrupt at any time and call again, even from many processes at once.
 
     Args:
         report: Called once at the start, and again whenever a run ends.
+        is_enough: Called after the report of each run. If it returns True, the remaining runs are
+            cancelled.
 
     Raises:
         InputError: "folder-in-use" or "folder-unwritable".
@@ -124,6 +131,8 @@ def run_sweep(sweep: Sweep, workers: Workers, report: ProgressCallback) -> list[
                     failed[trial.folder] = FailedTrial(trial.changes, trial.seed, code, message)
                     save_failure(folder, sweep.plan, failed[trial.folder])
                 report(SweepProgress(done, len(trials), trial, code))
+                if is_enough():
+                    break
     return [failed[trial.folder] for trial in missing if trial.folder in failed]
 
 

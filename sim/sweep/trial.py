@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
 from protocols.errors import MeshError
+from sim.drivers.scripts.miss_limit import ON_TIME_AT_MOST
 from sim.experiment import DriverName, ScriptFailed, load_script, prepare, run_experiment
 from sim.invariants.invariant import Violation
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning
@@ -66,6 +67,8 @@ class Trial(msgspec.Struct, frozen=True):
     seed: int
     files: dict[str, bytes]
     """Contents of the scenario's script, its modules and its catalogue, as from `files_of`."""
+    on_time_min: float = 0.0
+    """The run stops as soon as this share of its jobs can no longer be on time."""
 
     @property
     def folder(self) -> PurePath:
@@ -75,8 +78,11 @@ class Trial(msgspec.Struct, frozen=True):
     def is_done(self, path: Path, record: RunRecord) -> bool:
         """Return whether the run saved at `path` is a run of this trial.
 
-        The scenario, input files, seed, driver and meshd version must all match.
+        The scenario, input files, seed, driver and meshd version must all match. A run that was
+        stopped for its late jobs counts only if it had also missed too many for this trial.
         """
+        if record.metrics.get(ON_TIME_AT_MOST, -math.inf) >= self.on_time_min:
+            return False
         ours = (self.seed, self.driver, installed_version())
         if ours != (record.seed, record.driver, record.versions.get("meshd")):
             return False
@@ -208,7 +214,9 @@ def run_trial(trial: Trial, captures: Path | None = None) -> TrialResult:
             topology = prepare(document)
             run = partial(run_experiment, setting=topology, on_early_end=so_far.append)
             try:
-                result = TrialResult(run(document, trial.driver, trial.seed))
+                result = TrialResult(
+                    run(document, trial.driver, trial.seed, on_time_min=trial.on_time_min)
+                )
             except Exception as error:  # Whatever ended the run, its outcome so far is kept.
                 if not so_far:
                     raise

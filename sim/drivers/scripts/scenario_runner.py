@@ -13,9 +13,10 @@ from pathlib import Path
 import msgspec
 
 from meshd.orbits.sky import parse_duration
-from protocols.types import MILLISECOND, SECOND, Instant, PacketId
+from protocols.types import MILLISECOND, SECOND, Instant, JobId, PacketId
 from sim.drivers.heap.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
+from sim.drivers.scripts.miss_limit import ON_TIME_AT_MOST, MissLimit, planned_jobs
 from sim.faults.ineffective import IneffectiveFaults
 from sim.faults.overlaps import ActiveFaults
 from sim.invariants.packets import packets_so_far
@@ -77,7 +78,8 @@ Progress is reported whenever the elapsed time has grown by 1 %, or by `REPORT_N
 class ScenarioRunner:
     """Drives a mesh through a scenario, performing actions and taking samples when they are due.
 
-    `tell` is a progress callback, which is called with the mission time as that advances.
+    `tell` is a progress callback, which is called with the mission time as that advances. With
+    `on_time_min`, the run stops as soon as that share of its jobs can no longer be on time.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class ScenarioRunner:
         setting: Topology,
         mesh: Mesh,
         tell: TimeCallback = lambda now: None,
+        on_time_min: float = 0.0,
     ) -> None:
         self.scenario = scenario
         self.setting = setting
@@ -112,6 +115,8 @@ class ScenarioRunner:
         self._faults.random = {id(s.action): s.action for s in self._steps if s.is_random}
         self._sample_ns = parse_duration(scenario.sample_every)
         self._sample_at: Instant = scenario.start
+        jobs = len(planned_jobs(scenario, self._steps)) if on_time_min else 0
+        self._misses = MissLimit(jobs, on_time_min) if jobs else None
 
     async def run_until(self, at: Instant, *, stops_at_arrival: bool = False) -> None:
         """Advance to the instant `at`, performing each scheduled action at its own time.
@@ -147,7 +152,7 @@ class ScenarioRunner:
             while self._steps and self._steps[0].at <= stop:
                 step = self._steps.popleft()
                 await self.act(step.action, step.ends)
-            if stop == at:
+            if stop == at or (self._misses and self._misses.is_exceeded()):
                 return
 
     def report_from_event_queue(self, world: World) -> None:
@@ -223,6 +228,8 @@ class ScenarioRunner:
         self._ineffective.on_action(action)
         if isinstance(action, PublishSky):
             self._follow_sky()
+        if isinstance(action, Submit) and self._misses:
+            self._misses.watch(self.mesh.recorder.jobs[JobId(name)])
         if isinstance(action, Submit) and action.workflow:
             self._add_workflow(name, action)
         if isinstance(action, Send | Ping):
@@ -319,6 +326,8 @@ class ScenarioRunner:
             )
         if self.mesh.driver != "real" or self._reached <= self.scenario.end:
             await self._advance(self.scenario.end)  # A real clock would count the past as lateness.
+        if self._misses and self._reached < self.scenario.end:
+            return await self._stopped_outcome(self._misses)
         await self.mesh.finish()
         self.bounds.check_planned(self.mesh.now)
         self.bounds.check_losses()
@@ -326,6 +335,15 @@ class ScenarioRunner:
         self.warnings += overrun_warnings(self.scenario, self.setting, self.mesh.now)
         await self.mesh.sample()
         return await self.outcome()
+
+    async def _stopped_outcome(self, misses: MissLimit) -> Outcome:
+        """Return the outcome of a run that has missed too many deadlines to go on."""
+        self.measured[ON_TIME_AT_MOST] = misses.on_time_at_most
+        await self.mesh.sample()
+        outcome = await self.outcome()
+        after_s = (outcome.finish - outcome.start) / SECOND
+        reason = f"the run was stopped after {after_s:.0f} s, because too many jobs were late"
+        return msgspec.structs.replace(outcome, broken=(*outcome.broken, reason))
 
     async def outcome(self) -> Outcome:
         """Return the outcome so far, including the timeline and the script's metrics and claims."""
