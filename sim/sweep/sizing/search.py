@@ -142,6 +142,7 @@ class FleetSearch:
     def _run(self, trials: list[Trial], is_enough: Callable[[], bool] = lambda: False) -> None:
         """Run trials as a sweep, and note their results and failures."""
         options = self._options
+        has_failed = False
 
         def on_progress(progress: SweepProgress) -> None:
             nonlocal has_failed
@@ -151,7 +152,6 @@ class FleetSearch:
             if not progress.trouble and (record := whole_record(options.folder / trial.folder)):
                 options.on_run(self._index[trial.changes], self._add(trial, record))
 
-        has_failed = False
         sweep = Sweep(options.folder, options.plan, trials)
         for failure in run_sweep(
             sweep, options.workers, on_progress, lambda: has_failed or is_enough()
