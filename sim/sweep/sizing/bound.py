@@ -27,7 +27,7 @@ SLACK_S = 1e-6
 """Time that is added to every window, so that rounding cannot rule out a fleet that just fits."""
 
 
-class Demand(NamedTuple):
+class JobDemand(NamedTuple):
     """The least that one job needs. Its run times are those on a node of speed 1."""
 
     arrival_s: float
@@ -66,16 +66,16 @@ def ceiling_of(scenario: Scenario, topology: Topology, steps: Sequence[Scheduled
     return Ceiling((len(jobs) - too_long - crowded) / len(jobs), cause)
 
 
-def _demand(job: Submit, after_ns: Instant) -> Demand:
+def _demand(job: Submit, after_ns: Instant) -> JobDemand:
     """Return a job's demand. One whose shards come from elsewhere counts as needing nothing."""
     is_known = not (job.workflow or job.published or job.outputs_of or job.reuse)
     shard_s = job.estimate_s if is_known else 0.0
     arrival_s = after_ns / SECOND
     span_s = shard_s * (job.stages + job.gather)
-    return Demand(arrival_s, arrival_s + job.deadline_s, shard_s * job.shards_in_all, span_s)
+    return JobDemand(arrival_s, arrival_s + job.deadline_s, shard_s * job.shards_in_all, span_s)
 
 
-def misses_at_least(demands: Sequence[Demand], capacity: float) -> int:
+def misses_at_least(demands: Sequence[JobDemand], capacity: float) -> int:
     """Return a lower bound on the number of jobs that miss their deadlines.
 
     In one window, at best the shortest jobs fit. Windows that do not overlap share no job, so their

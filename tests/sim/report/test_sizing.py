@@ -21,7 +21,7 @@ from sim.report.run_folder import read_record
 from sim.scenario.files import ScenarioFile, parse_scenario
 from sim.scenario.schedule import schedule_of
 from sim.sweep.folder import SweepPlan, save_run
-from sim.sweep.sizing.bound import Ceiling, Demand, ceiling_of, misses_at_least
+from sim.sweep.sizing.bound import Ceiling, JobDemand, ceiling_of, misses_at_least
 from sim.sweep.sizing.chosen import write_scenario
 from sim.sweep.sizing.grid import grid_of
 from sim.sweep.sizing.search import FleetSearch, SearchOptions
@@ -133,10 +133,10 @@ def test_a_share_just_below_the_target_is_not_rounded_up() -> None:
 # --- the bound ----------------------------------------------------------------------------------
 
 
-def fewest_misses(demands: list[Demand]) -> int:
+def fewest_misses(demands: list[JobDemand]) -> int:
     """Try every subset on one slot. With preemption, the demand criterion is exact there."""
 
-    def fits(jobs: tuple[Demand, ...]) -> bool:
+    def fits(jobs: tuple[JobDemand, ...]) -> bool:
         return all(
             sum(j.work_s for j in jobs if a.arrival_s <= j.arrival_s and j.due_s <= b.due_s)
             <= max(0, b.due_s - a.arrival_s)
@@ -155,14 +155,14 @@ def test_the_bound_never_exceeds_the_misses_of_the_best_schedule() -> None:
     pairs = []
     for _ in range(60):
         starts = [(rng.randrange(20), rng.randint(1, 6)) for _ in range(6)]
-        demands = [Demand(at, at + work + rng.randrange(4), work, work) for at, work in starts]
+        demands = [JobDemand(at, at + work + rng.randrange(4), work, work) for at, work in starts]
         pairs.append((misses_at_least(demands, 1), fewest_misses(demands)))
     assert all(bound <= best for bound, best in pairs)
     assert sum(bound for bound, _ in pairs) > 0.8 * sum(best for _, best in pairs)
 
 
 def test_the_misses_of_separate_bursts_add_up() -> None:
-    bursts = [Demand(at, at + 10, 10, 10) for at in (0, 1_000) for _ in range(5)]
+    bursts = [JobDemand(at, at + 10, 10, 10) for at in (0, 1_000) for _ in range(5)]
     assert misses_at_least(bursts, 2) == 6
 
 
