@@ -404,7 +404,12 @@ def _eclipses(
     """Return the sunlight profiles of the block of `SUNLIGHT_GRID` with a first site and start."""
     period_ns, count = SUNLIGHT_GRID
     sites = np.arange(first, min(first + count, lattice.n_sites))
-    return sunlight_profiles(lattice.positions, sites, start, start + period_ns, shadow)
+    end = start + period_ns
+    profiles = sunlight_profiles(lattice.positions, sites, start, end, shadow)
+    return [
+        each.without_open_eclipse(end) if site < lattice.n_satellites else each
+        for site, each in enumerate(profiles, first)
+    ]
 
 
 @lru_cache(BLOCKS_MAX)

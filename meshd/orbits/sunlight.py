@@ -19,7 +19,7 @@ from meshd.orbits.contacts.plan import ContactPlan
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM
 from meshd.orbits.sky.sun import sun_direction, sunlight_margin_km
-from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 Shadow: TypeAlias = Literal["cylinder", "cone"]
 """The geometric model of the Earth's shadow.
@@ -30,11 +30,14 @@ at an even rate.
 """
 
 AHEAD_NS = 130 * MINUTE
-"""Time for which sunlight is predicted beyond the end of the plan: one orbit at 2,000 km.
+"""Least time for which sunlight is predicted beyond the end of the plan: one orbit at 2,000 km.
 
 Orbits are extrapolated as circles, so that a node always knows when its eclipse will end. The next
 plan replaces the extrapolation with more accurate times.
 """
+
+AHEAD_MAX_NS = 25 * HOUR
+"""Longest such time. A plan with higher satellites gets their period, up to a geostationary one."""
 
 STEP_NS = MINUTE
 """Sampling interval of the eclipse search.
@@ -106,6 +109,16 @@ class SunlightProfile:
     def profile_at(self, at: Instant) -> SunlightProfile:
         """Return this profile, which holds all that is known at any time."""
         return self
+
+    def without_open_eclipse(self, after: Instant) -> SunlightProfile:
+        """Leave out a last eclipse that begins after an instant, if the prediction ends within it.
+
+        A power forecast would take such an eclipse for an endless one.
+        """
+        lit = max((place for place, share in enumerate(self.shares) if share == 1), default=None)
+        if lit is None or lit == len(self.changes) or self.changes[lit] <= after:
+            return self
+        return SunlightProfile(self.changes[:lit], self.shares[: lit + 1])
 
 
 ALWAYS_SUNLIT = SunlightProfile((), (1.0,))
@@ -210,7 +223,7 @@ class SunlightProfiles:
 
 
 def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> SunlightProfile:
-    """Return a site's sunlight profile from the start of the plan to `AHEAD_NS` after its end.
+    """Return a site's sunlight profile from the start of the plan to an orbit after its end.
 
     Profiles are cached in the plan. If the plan has no trajectory, every site is always sunlit.
     """
@@ -218,14 +231,17 @@ def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> Sunli
         return ALWAYS_SUNLIT
     by_site: dict[int, SunlightProfile] = plan.cache.setdefault(f"sunlight by {shadow}", {})
     if site not in by_site:
-        steps = (plan.end - plan.start + AHEAD_NS) // STEP_NS
+        orbits = _Orbits(plan, backwards=False)
+        end = plan.end + orbits.ahead_ns - AHEAD_NS
+        steps = (end - plan.start + AHEAD_NS) // STEP_NS
         count = max(1, min(SITES_AT_ONCE, SAMPLES_AT_ONCE // steps))
         first = site - site % count
         sites = np.arange(first, min(first + count, plan.n_sites))
-        orbits = _Orbits(plan, backwards=False)
         start = max(plan.start, plan.trajectory.start)
-        profiles = sunlight_profiles(orbits.positions_km, sites, start, plan.end, shadow)
-        by_site.update(zip(sites.tolist(), profiles, strict=True))
+        profiles = sunlight_profiles(orbits.positions_km, sites, start, end, shadow)
+        for each, profile in zip(sites.tolist(), profiles, strict=True):
+            is_ground = plan.kinds[each] == "ground"  # A night may outlast the prediction.
+            by_site[each] = profile if is_ground else profile.without_open_eclipse(plan.end)
     return by_site[site]
 
 
@@ -304,6 +320,9 @@ class _Orbits:
         rates = size[:, 0] / np.sum(last**2, axis=-1)
         self.rates = np.where(ground, EARTH_RATE_RAD_S, rates)
         """The angular velocity of each site, in radians per second."""
+        period_ns = math.tau / rates[~ground].min(initial=math.inf) * SECOND
+        self.ahead_ns = round(min(max(AHEAD_NS, period_ns), AHEAD_MAX_NS))
+        """Time within which the present or next eclipse of every satellite ends."""
 
     def positions_km(self, sites: IntArray, instants: IntArray) -> FloatArray:
         """Return the position of each `sites[i]` at `instants[i]`, as an array of shape (n, 3)."""

@@ -41,8 +41,8 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
 from protocols.errors import MeshError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
-from sim.engine.sky_plans import SkyPlans
-from sim.scenario.actions import PublishSky, ServeModel
+from sim.engine.sky_plans import HORIZON_NS, SkyPlans
+from sim.scenario.actions import PublishSky, ServeModel, Submit
 from sim.scenario.errors import ScenarioError, at_key
 from sim.scenario.input_files import read_booking_files, read_documents
 from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
@@ -60,7 +60,19 @@ OVERTIME_MAX_NS = PLAN_MARGIN_NS - MINUTE
 """Maximum of `liveness.overtime`, with which a run and its last check stay within the plan."""
 
 PASSES_MARGIN_NS = 4 * HOUR
-"""The same margin for a fleet without lasers, whose next contact may be hours away."""
+"""The same margin for a fleet with gaps, whose next contact may be hours away.
+
+A daemon's plan is as long. Such a fleet has no lasers, or is too small to cover its stations.
+"""
+
+SPARSE_SATELLITES_MAX = 48
+"""Number of satellites up to which a fleet with lasers is assumed to have gaps."""
+
+EXTENDED_SATELLITES_MAX = 240
+"""Number of satellites up to which a plan with gaps reaches the deadlines of the scenario's jobs.
+
+A daemon extends its plan in the same way, for up to `HORIZON_NS`.
+"""
 
 CABLED_MAX = 2_000
 """Maximum number of members that have cables.
@@ -321,9 +333,9 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     if scenario.members:
         _check_size(scenario, len(scenario.members))
         return _with_routing(_topology_of_members(scenario), scenario.link, folder)
-    span = _span(scenario)
     loaded, policy = sky_and_policy(scenario, folder)
     sky = loaded.sky
+    span = _span(scenario, sky)
     lattice = LatticeSpec.of(sky, policy)
     stacked = tuple(stacking_warnings(sky.shells, scenario.start))
     if lattice is not None and is_lazy(scenario, lattice.lattice):
@@ -359,15 +371,28 @@ def _topology(scenario: Scenario, folder: Path) -> Topology:
     )
 
 
-def _span(scenario: Scenario) -> tuple[Instant, Instant]:
-    """Return the window of the contact plan of a scenario with orbits."""
-    margin_ns = PASSES_MARGIN_NS if scenario.link.isl == "none" else PLAN_MARGIN_NS
-    return scenario.start, scenario.end + margin_ns
+def _span(scenario: Scenario, sky: Sky) -> tuple[Instant, Instant]:
+    """Return the window of the contact plan of a scenario with orbits.
+
+    Nodes must see the passes that daemons would see, or their decisions would depend on `duration`.
+    """
+    is_sparse = sky.n_satellites <= SPARSE_SATELLITES_MAX and not has_lattice(scenario)
+    if scenario.link.isl != "none" and not (is_sparse and sky.stations):
+        return scenario.start, scenario.end + PLAN_MARGIN_NS
+    end = scenario.end + PASSES_MARGIN_NS
+    if sky.n_satellites <= EXTENDED_SATELLITES_MAX:
+        for job in (*scenario.jobs, *scenario.timeline):
+            if isinstance(job, Submit):
+                is_flow = job.count or job.table
+                last = scenario.end if is_flow else scenario.start + parse_duration(job.at)
+                end = max(end, last + min(round(job.deadline_s * SECOND), HORIZON_NS))
+    return scenario.start, end
 
 
 def sky_and_policy(scenario: Scenario, folder: Path) -> tuple[LoadedSky, LinkPolicy]:
     """Load the constellation of a scenario without `members`, and its link policy."""
-    loaded = _sky(scenario, folder).during(*_span(scenario))
+    loaded = _sky(scenario, folder)
+    loaded = loaded.during(*_span(scenario, loaded.sky))
     policy = _checked_policy(scenario.link, loaded.sky, folder)
     if not scenario.bookings:
         return loaded, policy

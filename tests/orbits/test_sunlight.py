@@ -108,6 +108,15 @@ def test_sunlight_is_extrapolated_beyond_the_plan() -> None:
     assert predicted.next_change(short.end + AHEAD_NS) is None
 
 
+@pytest.mark.parametrize("height_km", [550, 8_000, 20_000])
+def test_the_next_eclipse_has_its_end_however_short_the_plan_is(height_km: int) -> None:
+    actual = sunlight(plan_of(height_km, 0, minutes=900), 0)
+    for minutes in range(5, 150, 6):
+        predicted = sunlight(plan_of(height_km, 0, minutes=minutes), 0)
+        assert predicted.changes[:2] == pytest.approx(actual.changes[:2], abs=SECOND)
+        assert predicted.shares[-1] == 1
+
+
 def dark_minutes(height_km: float, node_hour: int) -> FloatArray:
     """Return the minutes of eclipse per orbit on each day of 2026 for a Sun-synchronous orbit.
 
