@@ -126,6 +126,12 @@ RULES = (
         lambda use: use.scenario.node.craft == "none",
         "without node.craft, the satellites have mains power",
     ),
+    Rule(
+        "link.access.rate_drop link.access.rate_slot_sigma link.access.rate_tick_sigma"
+        " link.access.edge_rate_drop",
+        lambda use: use.driver == "real",
+        "only the emulator varies the data rate of a user terminal",
+    ),
     Rule("link.dishes", lambda use: not use.scenario.link.access, "link.access is not set"),
     Rule("node.whole", lambda use: use.isl != "lattice", "the nodes are not in a lattice"),
     Rule(

@@ -117,3 +117,20 @@ def test_a_frame_for_a_closed_end_resets_a_link_that_has_a_long_backlog() -> Non
     world.links.send(sat, SendFrame(link, bytes(10)))
     world.run_for(SECOND)
     assert link not in sat.links
+
+
+@pytest.mark.long
+def test_real_daemons_keep_to_the_rate_of_an_uplink() -> None:
+    scenario = scenario_with(
+        {
+            "constellation": "D:8000:0:1/1/0",
+            "stations": ["Under=0,79"],
+            "duration": "8s",
+            "link": {"isl": "none", "uplink_rate_bps": 400e3},
+            "packets": [
+                {"count": 1, "pairs": [["Under", "s-1-1"]], "size_bytes": 50_000, "at": "5s"}
+            ],
+        }
+    )
+    (packet,) = run_experiment(ScenarioFile(Path("rates.toml"), "-", scenario), "real", 1).packets
+    assert packet.latency_ns > SECOND

@@ -262,7 +262,6 @@ class RealEnvironment(ExperimentEnvironment):
         super().__init__(seed, clock, pool, setting.plan, options)
         self._keys = keys
         self.add_hosts(setting.names, setting.cables, setting.cable_rates_bps)
-        self._has_orbits = setting.sky is not None
         self._held_clock = clock
         self._nursery = nursery
         self._names = {self.node_id_of(name): name for name in setting.names}
@@ -362,19 +361,24 @@ class RealEnvironment(ExperimentEnvironment):
         return (light_ns + access_ns + added_ns) / SECOND / self.clock.speed
 
     def link_rate_bps(self, daemon: Daemon, peer: NodeId) -> float | None:
-        """Return the bits per real second that a fault, a cable or a given contact allows."""
+        """Return the bits per real second that a link and its faults allow now.
+
+        A link of `CABLE_RATE_BPS` or more gets no limit, because no daemon is that fast.
+        """
         there = self._names.get(peer)
-        if there is None or (self._has_orbits and not self.medium.impairments):
+        if there is None:
             return None
         ends = (self.endpoint_of(daemon.name), self.endpoint_of(there))
-        channel = self.medium.channel_between(*ends, self.now())
+        now = self.now()
+        channel = self.medium.channel_between(*ends, now)
         if channel is None:
             return None
         fault = impairment_between(self.medium.impairments, *ends)
-        share = fault.share_of(channel.rate_bps) if fault else 1.0
-        if share == 1 and (self._has_orbits or channel.rate_bps >= CABLE_RATE_BPS):
+        rate_bps = channel.rate_at(now)
+        share = fault.share_of(rate_bps) if fault else 1.0
+        if share == 1 and rate_bps >= CABLE_RATE_BPS:
             return None
-        return share * channel.rate_bps * self.clock.speed
+        return share * rate_bps * self.clock.speed
 
     def workers(self, daemon: Daemon, post: Callable[[Event], None]) -> WorkerPort:
         speed = self.options.speed_of(daemon)
