@@ -252,7 +252,7 @@ def check_scenario(scenario: Scenario) -> None:
     check(_parse, parse_time, scenario.epoch, "epoch")
     for key in ("jobs", "timeline"):
         for index, action in enumerate(getattr(scenario, key)):
-            check(_check_action, action, f"{key}[{index}].")
+            check(check_action, action, f"{key}[{index}].")
     if scenario.truth:
         check(_check_truth, scenario.truth, scenario)
     for rule in (_check_parts, check_names, _check_packets, _check_hardware, _check_lifetimes):
@@ -398,11 +398,11 @@ def action_from_mapping(data: dict[str, Any]) -> Action:
         ScenarioError: If the mapping is not a valid action. Its key path is the offending key.
     """
     action: Action = _convert(with_table_defaults(data), Action)
-    _check_action(action, "")
+    check_action(action, "")
     return action
 
 
-def _check_action(action: Action, prefix: str) -> None:
+def check_action(action: Action, prefix: str) -> None:
     """Check an action's durations and its choice of nodes. `prefix` begins each key path."""
     for field in DURATION_FIELDS:
         text = getattr(action, field, "")

@@ -19,6 +19,9 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.job_columns import COLUMN_KEYS
 from sim.scenario.times import from_numpy
 
+_NOT_WITH_TABLE = "count rate_hz arrivals id workflow published outputs_of reuse"
+"""The keys that an entry with a `table` cannot have, separated by spaces."""
+
 
 def with_plain_tables(scenario: Mapping[str, Any]) -> dict[str, Any]:
     """Return a scenario's dictionary in which each `table` names a file and has its defaults.
@@ -56,8 +59,8 @@ def table_mistakes(job: Submit) -> Iterator[tuple[str, object, str]]:
     """Yield each rule about `table` as its key, whether the job breaks it, and a message."""
     for key in ("columns", "load"):
         yield key, getattr(job, key) and not job.table, "it needs a file in `table`"
-    for key in ("count", "rate_hz", "arrivals", "id", "workflow", "published", "outputs_of"):
-        yield key, job.table and getattr(job, key), f"`table` determines this: remove `{key}`"
+    for key in _NOT_WITH_TABLE.split():
+        yield key, job.table and getattr(job, key), f"it cannot apply to a `table`: remove `{key}`"
     for key in job.columns or ():
         message = f"no column can give {key!r}{did_you_mean(key, COLUMN_KEYS)}"
         yield f"columns.{key}", key not in COLUMN_KEYS, message

@@ -23,7 +23,7 @@ from meshd.orbits.sky.stations import GroundStation, great_circle_km
 from protocols.types import SECOND, Duration
 from sim.scenario.actions import Submit
 from sim.scenario.cells import cells_of, parse_instant, reading
-from sim.scenario.files import action_from_mapping
+from sim.scenario.files import action_from_mapping, check_action
 from sim.scenario.job_columns import Source, find_sources, is_unit, keys_of_heading, value_of
 from sim.scenario.time_columns import find_time
 
@@ -196,9 +196,7 @@ class _JobReader:
         keys = self._defaults | values
         if not keys["from"]:
             raise ValueError("the request has no origin: give `from`, or a place in the table")
-        job = action_from_mapping(keys | {"to": keys["to"] or keys["from"]})
-        assert isinstance(job, Submit)
-        return job
+        return _job_with(keys | {"to": keys["to"] or keys["from"]})
 
     def checked(self, job: Submit) -> Submit:
         """Return a job, or raise `ValueError` if it would merge with an earlier one of its id."""
@@ -226,6 +224,17 @@ class _JobReader:
             nearest = min(named or self._stations, key=lambda each: great_circle_km(each, point))
             self._nearest[place] = nearest.name
         return self._nearest[place]
+
+
+def _job_with(keys: dict[str, Any]) -> Submit:
+    """Build and check a job. The search for all its faults is slow, so only a bad row has it."""
+    try:
+        job = msgspec.convert(keys, Submit)
+    except msgspec.ValidationError:
+        action_from_mapping(keys)
+        raise
+    check_action(job, "")
+    return job
 
 
 def _is_timestamp(time: Source, row: TableRow) -> bool:

@@ -393,6 +393,7 @@ def _table_jobs(
 
     def resolved(job: Submit) -> Submit:
         job = cast(Submit, resolve_nodes(job, topology.selectable))
+        job = msgspec.structs.replace(job, table=name)  # The jobs of a table share their model.
         return cast(Submit, _placed(job, scenario, topology.folder, "", warn))
 
     with at_key(key):

@@ -69,6 +69,7 @@ def stored_job(
 
     The contents are pseudo-random, determined by the seed, and differ from file to file. The files
     of a job with a chosen id depend on its id and name, so that it can be submitted again.
+    The jobs of a table that have the same name share their model.
 
     Args:
         id_of: Returns the id of the node that has a name.
@@ -88,7 +89,8 @@ def stored_job(
         keys = ((lineage.inputs.get(shard, key), shard) for shard in range(submit.shards))
         inputs = (files.add(submit.input_bytes, *each) for each in keys)
         first = published or [ShardSpec(cid) for cid in inputs] or [ShardSpec()]
-        spec = _staged_job(submit, first, files.add(submit.model_bytes, key, "model"))
+        model_key = f"table of {submit.name}" if submit.table else key
+        spec = _staged_job(submit, first, files.add(submit.model_bytes, model_key, "model"))
         changed = lineage.programs.items()
         models = {stage: files.add(submit.model_bytes, by, "model", stage) for stage, by in changed}
         spec = _with_programs(spec, models)

@@ -1,0 +1,198 @@
+"""A scenario's jobs can come from a table of requests."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from protocols.types import SECOND
+from sim import Simulation
+from sim.experiment import open_scenario
+from sim.report.run_folder import files_of
+from sim.scenario.actions import Submit
+from sim.scenario.errors import ScenarioError
+from sim.scenario.files import parse_scenario, scenario_from_mapping, to_toml
+from sim.scenario.schedule import schedule_of
+from sim.scenario.topology import build_topology
+
+PAIR = {"members": ["g", "s"], "cables": [{"between": ["g", "s"]}], "duration": "10m"}
+ORBITS = {"constellation": "D:8000:0:1/1/0", "stations": ["London", "Cape=-33.9,18.4"]}
+
+
+class Replay:
+    """The times in seconds, the jobs and the warnings that a table gives."""
+
+    def __init__(self, table: Any, mesh: dict[str, Any] = PAIR, seed: int = 1, **keys: Any) -> None:
+        is_text = isinstance(table, str)
+        entry = {"table": "t.csv" if is_text else table, **keys}
+        entry = {"from": "g"} | entry if mesh is PAIR else entry
+        files = {"inline_files": [["t.csv", table]]} if is_text else {}
+        self.scenario = scenario_from_mapping(mesh | files | {"jobs": [entry]})
+        self.warnings: list[str] = []
+        topology = build_topology(self.scenario, Path())
+        steps = schedule_of(self.scenario, topology, seed, self.warnings.append)
+        self.times = [(step.at - self.scenario.start) / SECOND for step in steps]
+        self.jobs = [step.action for step in steps if isinstance(step.action, Submit)]
+
+    def values(self, key: str) -> list[Any]:
+        return [getattr(job, key) for job in self.jobs]
+
+
+def test_headings_are_keys_and_the_entry_gives_the_defaults() -> None:
+    replay = Replay("at,estimate_s,to\n7,2,s\n0.5,,\n", at="10s", estimate_s=3, deadline_s=40)
+    assert replay.times == [10.5, 17]
+    assert replay.values("estimate_s") == [3, 2]
+    assert replay.values("sink") == ["g", "s"]
+    assert replay.values("deadline_s") == [40, 40]
+    assert replay.warnings[0] == "t.csv: rows without estimate_s take the default of the entry: 1"
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        "at,estimate_s,input_bytes\n90,1.5,2000000",
+        "Requests of May\nArrival (min);Estimate (ms);Input (MB)\n1,5;1500;2",
+        "time,estimate_ms,input_kb\n1m30s,1500,2000",
+        "at\testimate\tinput\n90 s\t1500 ms\t2 MB",
+        "at,estimate,estimate_unit,input_bytes\n90,1500,ms,2e6",
+    ],
+)
+def test_headings_and_cells_may_name_units(table: str) -> None:
+    replay = Replay(table)
+    assert replay.times == [90]
+    assert (replay.jobs[0].estimate_s, replay.jobs[0].input_bytes) == (1.5, 2_000_000)
+    assert replay.warnings == []
+
+
+@pytest.mark.parametrize(
+    "table",
+    [
+        "at\n2.5\n0\n",
+        "TIMESTAMP\n2023-11-16 23:59:59.0000000\n2023-11-17 00:00:01.5000000\n",
+        "at\n2023-11-16T12:00:00Z\n2023-11-16T13:00:02.5+01:00\n",
+        "date,time\n2023-11-16,23:59:59\n2023-11-17,00:00:01.5\n",
+        "at\n1700000000000\n1700000002500\n",
+    ],
+)
+def test_timestamps_count_from_the_earliest(table: str) -> None:
+    replay = Replay(table, at="5s")
+    assert (replay.times, replay.warnings) == ([5, 7.5], [])
+
+
+def test_columns_have_own_names_and_weighted_sums() -> None:
+    columns = {
+        "at": "begin_ms",
+        "estimate_s": "0.5 + 4e-4 * Prompt tokens + answer * 0.03",
+        "input_bytes": "4 * Prompt tokens - 100",
+    }
+    replay = Replay("begin_ms,Prompt tokens,answer,colour\n250,5000,10,red", columns=columns)
+    assert replay.times == [0.25]
+    assert replay.values("estimate_s") == [pytest.approx(2.8)]
+    assert replay.values("input_bytes") == [19_900]
+    assert replay.warnings == ["t.csv: columns that are not used: colour"]
+
+
+@pytest.mark.parametrize(
+    "table", ["at,place\n1,Paris\n2,Nairobi\n3,cape", "at,lat,lon\n1,49,2\n2,1.3S,37E\n3,-34,18"]
+)
+def test_a_request_with_a_place_goes_to_the_nearest_station(table: str) -> None:
+    replay = Replay(table, ORBITS)
+    assert replay.values("source") == replay.values("sink") == ["London", "Cape", "Cape"]
+    assert replay.warnings == []
+
+
+def test_the_load_changes_the_number_of_jobs_but_not_their_span() -> None:
+    table = "at,id\n" + "".join(f"{4 * n},r{n}\n" for n in range(100))
+    doubled = Replay(table, load=2)
+    assert doubled.times[:4] == [0, 2, 4, 6]
+    assert doubled.values("id")[:3] == ["r0", "", "r1"]
+    assert len(Replay(table, load=1.25).jobs) == 125
+    one, other = (Replay(table, seed=seed, load=0.5).times for seed in (1, 2))
+    assert len(one) == len(other) == 50
+    assert one != other
+    assert set(one) < set(range(0, 400, 4))
+
+
+def test_requests_after_the_end_are_counted() -> None:
+    (warning,) = Replay("at\n1\n700\n").warnings
+    assert "only 1 of 2 jobs are submitted before the end, 10m; the last is at 700 s" in warning
+
+
+@pytest.mark.parametrize(
+    ("table", "keys", "message"),
+    [
+        ("at,estimate_s\n1,2\n2,soon", {}, "t.csv: line 3: estimate_s is 'soon'"),
+        ("at,estimate_s\n1,2\n2,-3", {}, "t.csv: line 3: .*estimate_s"),
+        ("at,shards\n1,1.5", {}, "t.csv: line 2: .*shards"),
+        ("at,estimate_s\n1,2\n2", {}, "t.csv: line 3: 1 columns where the first row has 2"),
+        ("at,estimate_s\n,2", {}, "line 2: the time of the request is missing"),
+        ("at\n-1\n", {}, "line 2: the time is -1 s"),
+        ("at\n1\n2023-11-16 10:00:00\n", {}, "line 3: its time is a date"),
+        ("at,to\n1,x", {}, "line 2: .*'x'"),
+        ("at,id\n1,a\n2,a", {}, "line 3: an earlier row has the id 'a'"),
+        ("at,place\n1,Paris", {}, "line 2: a request with a place needs `stations`"),
+        ("at,input (Mb)\n1,2", {}, "line 2: Mb in input .Mb. may mean bits or bytes"),
+        ("at,estimate (years)\n1,2", {}, "line 2: the unit of the column"),
+        ("at,time\n1,2", {}, "'at' and 'time' each give `at`"),
+        ("start,estimate_s\n1,2", {}, "no column gives the time of a request"),
+        ("at,estimate_s\n", {}, "a header but no rows"),
+        ("at,n\n1,2", {"from": ""}, "line 2: the request has no origin"),
+        ("at,n\n1,", {"columns": {"estimate_s": "2 * n"}}, "line 2: n is ''"),
+        ("at,tokens\n1,2", {"columns": {"estimate_s": "2 * token"}}, "the column 'token'.*tokens"),
+        ("at,n\n1,2", {"columns": {"estimate_s": "n * n"}}, "write a heading, or a sum"),
+        ("at,n\n1,2", {"columns": {"estimate": "n"}}, "no column can give 'estimate'"),
+        ("at\n1\n", {"count": 2, "rate_hz": 1}, "remove `count`"),
+        ("at\n" + "1\n" * 1_001, {"load": 1_000}, "1,001,000 jobs, but a table may give 1 to"),
+        ([1, 2], {}, "a list of dictionaries or a DataFrame"),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_an_error_names_its_row_and_cause(table: Any, keys: dict[str, Any], message: str) -> None:
+    with pytest.raises(ScenarioError, match=message):
+        Replay(table, **keys)
+
+
+def test_rows_from_python_are_kept_in_the_scenario() -> None:
+    noon = datetime(2024, 5, 1, 12, tzinfo=UTC)
+    rows = [
+        {"at": noon, "estimate_s": timedelta(minutes=1), "gather": True},
+        {"at": noon + timedelta(seconds=2), "estimate_s": np.float64(1.125), "gather": False},
+    ]
+    replay = Replay(rows, name="rows")
+    assert replay.times == [0, 2]
+    assert replay.values("estimate_s") == [60, 1.125]
+    assert replay.values("gather") == [True, False]
+    written = parse_scenario(to_toml(replay.scenario))
+    assert (written.jobs, written.inline_files) == (
+        replay.scenario.jobs,
+        replay.scenario.inline_files,
+    )
+
+
+@pytest.mark.long
+def test_a_simulation_replays_a_data_frame() -> None:
+    pandas = pytest.importorskip("pandas")
+    times = pandas.to_datetime(["2024-05-01 12:00:00", "2024-05-01 12:00:10"])
+    frame = pandas.DataFrame({"estimate_s": [2, 4], "priority": [7, None]}, index=times)
+    with Simulation(PAIR | {"jobs": [{"table": frame, "from": "g", "at": 5}]}) as mesh:
+        mesh.run_for(18)
+        assert [mesh.job(name).status for name in ("job-1", "job-2")] == ["completed", "running"]
+
+
+@pytest.mark.long
+def test_the_jobs_of_a_table_fetch_their_model_once() -> None:
+    thin = {"cables": [{"between": ["g", "s"], "rate_bps": 8e6}]}
+    entry = {"from": "g", "on": "s", "guardians": 1, "estimate_s": 1, "model_bytes": 4_000_000}
+    with Simulation(PAIR | thin | {"jobs": [entry | {"table": [{"at": 5}] * 4}]}) as mesh:
+        mesh.run_for(17)  # Four models would need 16 s.
+        assert {mesh.job(f"job-{n}").status for n in range(1, 5)} == {"completed"}
+
+
+def test_the_table_is_among_the_files_that_runs_and_sweeps_keep(tmp_path: Path) -> None:
+    (tmp_path / "t.csv").write_text("at\n1\n")
+    (tmp_path / "s.toml").write_text('members = ["g"]\njobs = [{ table = "t.csv", from = "g" }]')
+    assert files_of(open_scenario(str(tmp_path / "s.toml"))) == {"t.csv": b"at\n1\n"}
