@@ -20,6 +20,7 @@ from meshd.base.intake.tables import DELIMITERS, TableRow, column_names, read_ta
 from meshd.base.names import fold
 from meshd.orbits.sky.places import point_of
 from meshd.orbits.sky.stations import GroundStation, great_circle_km
+from protocols.errors import NotFound
 from protocols.types import SECOND, Duration
 from sim.scenario.actions import Submit
 from sim.scenario.cells import cells_of, parse_instant, reading
@@ -32,6 +33,9 @@ TABLE_JOBS_MAX = 1_000_000
 
 _DATE_OR_CLOCK = re.compile(r"\d:\d\d|\d[-/.]\d+[-/.]\d")
 """Pattern for a part of a timestamp, which no number of seconds has."""
+
+_DAY_NUMBER = re.compile(r"[45]\d{4}\.\d{4,}")
+"""Pattern for the number of days by which a spreadsheet stores a time from 2009 to 2064."""
 
 
 class TimedJob(NamedTuple):
@@ -152,6 +156,9 @@ class _JobReader:
             parts = find_time(self._time.column, [first.cells], self._used)
             self._clock, self._notes = parts.with_stated_zone(first)
             self._used += self._clock.names
+        elif _DAY_NUMBER.fullmatch(cell := first.cells.get(self._time.column, "")):
+            advice = "if it is a spreadsheet's date, format that column as dates"
+            self._notes.append(f"the time {cell} is taken as a duration; {advice}")
 
     def time_of(self, row: TableRow) -> int:
         """Return the timestamp of a row, or else its time since the start, in nanoseconds."""
@@ -220,7 +227,10 @@ class _JobReader:
             raise ValueError("a request with a place needs `stations`, and the scenario has none")
         if place not in self._nearest:
             named = [each for each in self._stations if fold(each.name) == fold(place)]
-            point = named[0] if named else point_of(place)
+            try:
+                point = named[0] if named else point_of(place)
+            except NotFound as error:
+                raise ValueError(f"{error.message} (a place may be coordinates)") from None
             nearest = min(named or self._stations, key=lambda each: great_circle_km(each, point))
             self._nearest[place] = nearest.name
         return self._nearest[place]

@@ -105,6 +105,15 @@ def test_a_request_with_a_place_goes_to_the_nearest_station(table: str) -> None:
     assert replay.warnings == []
 
 
+def test_an_unknown_place_is_reported_with_its_row() -> None:
+    with pytest.raises(ScenarioError, match=r"t\.csv: line 3: no city is called 'Pariss'"):
+        Replay("at,city\n1,Paris\n2,Pariss", ORBITS)
+
+
+def test_a_time_that_may_be_a_spreadsheets_date_gets_a_warning() -> None:
+    assert "45246.76184 is taken as a duration" in Replay("at\n45246.76184\n").warnings[0]
+
+
 def test_the_load_changes_the_number_of_jobs_but_not_their_span() -> None:
     table = "at,id\n" + "".join(f"{4 * n},r{n}\n" for n in range(100))
     doubled = Replay(table, load=2)
