@@ -124,7 +124,7 @@ def _source(key: str, text: str, row: TableRow) -> Source:
         has_operator = re.search(r"[+*]|^\s*-", text.replace(row.headings[whole], ""))
         if not has_operator:
             return Source(whole)
-    terms = []
+    terms: list[tuple[float, str]] = []
     position = 0
     while position < len(text.rstrip()) or not terms:
         found = _TERM.match(text, position)
