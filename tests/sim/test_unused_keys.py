@@ -27,7 +27,9 @@ ALWAYS_USED = {
     "traces": "site file direction",
     "emulator": "rate loss switch queue rain pcap",
     "link": "routing sources loss access",
-    "link.access": "*",
+    "link.access": "floor_ms slot_median_ms slot_p95_ms queue_median_ms queue_p95_ms edge_ms"
+    " edge_spike_ms edge_loss loss outages_per_h outage_mean_s p5_low p5_high p50_low p50_high"
+    " p95_low p95_high too_fast_share",
     "node": "asleep",
     "node.craft": "*",
     "contacts": "between from to rate_bps back_rate_bps",
@@ -41,7 +43,8 @@ ALWAYS_USED = {
     "submit": "shards name estimate_s deadline_s model_bytes input_bytes stages gather verify"
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
     " workflow published user cores memory_mb speculate publish publish_copies partial"
-    " outputs_of takes reuse changed_inputs changed_stages region sunlit labels operator spread",
+    " outputs_of takes reuse changed_inputs changed_stages region sunlit labels operator spread"
+    " table columns load",
     **{
         f"{table}region{part}": "*"
         for table in ("", "jobs.", "timeline.")
@@ -87,6 +90,7 @@ ALWAYS_USED = {
     "calm": "between",
     "slow": "lag",
     "share-cpu": "cost",
+    "starve": "of",
     "revoke": "stale_after",
     "skew": "by drift_ppm",
     "falsify": "together",
@@ -151,6 +155,12 @@ def keys_of(table: type[msgspec.Struct], name: str) -> Iterator[tuple[str, str]]
         for inner in (*outer, *(each for kind in outer for each in get_args(kind))):
             if isinstance(inner, type) and issubclass(inner, msgspec.Struct):
                 yield from keys_of(inner, f"{name}.{field.encode_name}".lstrip("."))
+
+
+def test_real_daemons_say_that_they_leave_out_the_changing_rate_of_a_terminal() -> None:
+    keys = LONDON | {"link": {"access": {"floor_ms": 5, "rate_drop": 0.5}}}
+    (warning,) = warnings_of(keys, "real")
+    assert warning.startswith("link.access.rate_drop has no effect")
 
 
 def test_every_key_has_a_rule_or_always_has_an_effect() -> None:
