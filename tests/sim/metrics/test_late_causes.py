@@ -28,7 +28,7 @@ def contact(keys: str) -> str:
 def craft(**changes: float) -> str:
     """Return the key for a spacecraft that has plenty of everything, but for `changes`."""
     ample = {"array_w": 2_000, "bus_w": 100, "work_w": 600, "battery_wh": 3_000, "radiator_m2": 5}
-    keys = {**ample, "heat_capacity_j_k": 200, **changes}
+    keys = {**ample, "heat_capacity_j_k": 20_000, **changes}
     return f"node.craft = {{ {', '.join(f'{key} = {value}' for key, value in keys.items())} }}\n"
 
 
@@ -70,7 +70,7 @@ SMALL = {
     "slots, with large inputs": contact("rate_bps = 1e8") + jobs(2, 5, INPUTS),
     "slots, of the coordinator": f'{COMMON}members = ["g"]\n' + jobs(2, 5),
     "power": CABLE + craft(array_w=200, battery_wh=5) + jobs(2, 2),
-    "heat": CABLE + craft(radiator_m2=0.25) + jobs(2, 2),
+    "heat": CABLE + craft(radiator_m2=0.25, heat_capacity_j_k=200) + jobs(2, 2),
     "downlink": contact("rate_bps = 1e9, back_rate_bps = 2e6") + jobs(3, 1, RESULTS),
     "too_long": CABLE + jobs(4, 30),
     "other, since no node has two cores": CABLE + jobs(4, 1, "cores = 2"),
@@ -78,13 +78,14 @@ SMALL = {
 """Scenarios that lack one resource, whose cause begins their name."""
 
 FLAT = craft(array_w=130, battery_wh=300) + "node.start_charge = 0.7"
+HOT = craft(radiator_m2=0.15) + "node.start_temperature_k = 352"
 IN_ORBIT = {
     "no_contact, in orbit": sky(satellites="2/1/0") + jobs(4, 1, at="London"),
     "uplink, in orbit": sky("link.uplink_rate_bps = 2e6") + jobs(2, 1, INPUTS, "London"),
     "lasers, in orbit": sky("link.isl_rate_bps = 1e6") + jobs(1, 5, INPUTS, "London"),
     "slots, in orbit": sky() + jobs(0.7, 25, INPUTS, "London", deadline_s=40),
     "power, in orbit": sky(FLAT) + jobs(2, 5, at="London"),
-    "heat, in orbit": sky(craft(radiator_m2=0.17)) + jobs(1, 8, at="London"),
+    "heat, in orbit": sky(HOT) + jobs(2, 10, at="London"),
     "downlink, in orbit": sky("link.downlink_rate_bps = 2e6") + jobs(2, 1, RESULTS, "London"),
 }
 """The same with a constellation, in which a job has a choice of nodes."""
