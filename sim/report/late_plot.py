@@ -25,14 +25,14 @@ BINS = 48
 
 COLOURS: Mapping[str, str] = {
     ON_TIME: GRID,
-    LateCause.NO_CONTACT: INK,
+    LateCause.NO_CONTACT: SERIES[3],
     LateCause.UPLINK: SERIES[0],
-    LateCause.LASERS: SERIES[3],
+    LateCause.LASERS: SERIES[7],
     LateCause.SLOTS: SERIES[1],
-    LateCause.POWER: SERIES[2],
+    LateCause.POWER: SERIES[5],
     LateCause.HEAT: SERIES[4],
     LateCause.DOWNLINK: SERIES[6],
-    LateCause.TOO_LONG: SERIES[7],
+    LateCause.TOO_LONG: INK,
     LateCause.OTHER: SERIES[8],
 }
 """The colour of each verdict. A resource has the colour of the cause that names it."""
