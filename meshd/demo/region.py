@@ -119,7 +119,7 @@ def _turn(region: RegionSpec) -> dict[str, Any]:
     return {
         "name": NAME,
         "kind": "command",
-        "shards": [{"command": ["sh", "-c", COUNT]}],
+        "shards": [{"command": ["sh", "-c", COUNT, "sh"]}],
         "placement": {"region": msgspec.to_builtins(region)},
     }
 

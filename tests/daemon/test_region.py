@@ -35,7 +35,7 @@ RING = Config(
 COUNT = {
     "name": "count",
     "kind": "command",
-    "shards": [{"command": ["sh", "-c", "read n; echo $((n + 1))"]}],
+    "shards": [{"command": ["sh", "-c", "read n; echo $((n + 1))", "sh"]}],
     "placement": {"region": {"latitude_deg": 51.5, "longitude_deg": -0.1, "radius_km": 1_700.0}},
 }
 """A service that increments a counter in each turn and must run within 1,700 km of London."""
