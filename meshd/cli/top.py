@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import shutil
 import sys
+import textwrap
 from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
 
 from meshd.cli.output import (
+    TABLE_COLUMNS,
     Columns,
     Home,
     Json,
@@ -95,7 +97,8 @@ def screen(
         now: The current API responses, keyed by the names in `PARTS`.
         before: The previous responses, from which traffic rates are computed.
         height: The number of lines available.
-        width: The number of columns available, which limits the metrics that are shown.
+        width: The number of columns available, which limits the metrics that are shown. Warnings
+            wrap at this width or at `TABLE_COLUMNS`, whichever is smaller.
     """
     status = now["status"]
     members = ", ".join(
@@ -105,7 +108,13 @@ def screen(
         members += f" ({len(drained)} drained)"
     name = status["name"] + (" (drained)" if status.get("drained") else "")
     lines = [f"{name}  {status['mission_time'][:19]}Z  nodes: {members}"]
-    lines += [f"warning: {problem['message']}" for problem in status.get("problems", ())[:2]]
+    for problem in status.get("problems", ())[:2]:
+        lines += textwrap.wrap(
+            f"warning: {problem['message']}",
+            min(width, TABLE_COLUMNS),
+            subsequent_indent="  ",
+            break_on_hyphens=False,
+        )
     tables = [_nodes(now["nodes"]), _links(now, before), _jobs(now["jobs"])]
     if now["residents"]:
         tables.append(_residents(now["residents"], width))

@@ -37,6 +37,16 @@ def test_top_lists_a_node_with_a_full_disk_first_and_names_the_problem() -> None
     assert "PROBLEMS" not in top([sound], [])[2]
 
 
+def test_top_wraps_a_long_warning_and_keeps_all_of_it() -> None:
+    message = " ".join(["iridium-1-1"] * 12)
+    status = STATUS | {"problems": [{"message": message}]}
+    now = {"status": status, "nodes": [], "peers": [], "jobs": [], "residents": []}
+    for width in (60, 200):
+        lines = screen(now, now, 24, width)
+        assert max(map(len, lines)) <= min(width, 100)
+        assert f"warning: {message}" in " ".join(" ".join(lines).split())
+
+
 def test_no_table_shows_a_program_as_simply_running_on_a_node_that_is_gone(capsys) -> None:
     retired = copy("b", "stopping", code="certificate-revoked", left_out=True)
     fire = program(retired, copy("c", "running"), copy("d", "running", code="holder-gone"))
