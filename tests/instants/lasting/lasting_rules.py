@@ -83,22 +83,19 @@ def _has_client_crashed(difference: Difference) -> bool:
 
 
 def _is_refused(difference: Difference) -> bool:
-    """Return whether a job was refused for lack of c, its only worker or the holder of its file."""
+    """Return whether a job was refused because c, the holder of its file, is dead."""
     cell = difference.cell
-    refusals = {
-        ("gather", "drained", "c"): ("refused no-candidates", "refused unknown-job"),
-        ("files", "dead", "c"): ("refused no-such-files",),
-    }
-    return difference.ending.states == refusals.get((cell.feature, cell.fault, cell.victim))
+    is_holder_dead = (cell.feature, cell.fault, cell.victim) == ("files", "dead", "c")
+    return is_holder_dead and difference.ending.states == ("refused holder-gone",)
 
 
 EXEMPTIONS = (
     Exemption(
         "refused",
         SAME_OUTCOME,
-        "A new job can be refused: with `no-candidates` if the nodes that it needs are drained, and"
-        " with `no-such-files` if the holder of its files cannot list them.",
-        "gather:ring:drained:c:before:15m",
+        "A new job is refused with `holder-gone` if the only holder of one of its files has been"
+        " declared dead.",
+        "files:ring:dead:c:before:15m",
         _is_refused,
     ),
     Exemption(
