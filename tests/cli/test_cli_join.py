@@ -1,4 +1,4 @@
-"""Tests of joining a closed mesh with a token, and of closing a mesh that is running."""
+"""Tests of joining a closed mesh with a token, and of changing a running mesh's operator."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ import psutil
 import pytest
 
 from meshd.core.trust.invitations import format_token, parse_token
+from meshd.host.adapters.certificate_authority import CertificateAuthority
+from meshd.host.adapters.personal_operator import personal_folder
 from tests import patience
 from tests.cli.conftest import MESHD, WITHIN_S, meshd, up
 from tests.patience import until
@@ -119,7 +121,7 @@ def test_a_token_ends_with_its_command(folder: Path) -> None:
 
 
 @pytest.mark.extended
-def test_a_running_mesh_is_closed_without_being_split(folder: Path) -> None:
+def test_a_running_mesh_changes_its_operator_without_being_split(folder: Path) -> None:
     """The steps are those of docs/guide/security.md. The mesh is the chain a - b - c."""
     homes = [folder / name for name in "abc"]
     facts = [up(home, "--name", home.name) for home in homes]
@@ -134,11 +136,17 @@ def test_a_running_mesh_is_closed_without_being_split(folder: Path) -> None:
 
     invite = meshd("operator", "invite", "--operator", str(folder / "acme"), home=homes[0])
     assert "[no-certificate]" in invite.err
+    personal = str(personal_folder(homes[0]) / "operator.toml")
+    acme = str(folder / "acme" / "operator.toml")
+    for home in homes:
+        assert meshd("config", "set", "trust", personal, acme, home=home).code == 0
+        restart(home)
     for home in homes:
         sign(folder, home.name, *meshd("id", home=home).out.split())
         restart(home)
-    assert all(row["operator"] for row in meshd("nodes", "--json", home=homes[0]).json)
     for home in homes:
-        meshd("config", "set", "trust", str(folder / "acme" / "operator.toml"), home=home)
+        assert meshd("config", "set", "trust", acme, home=home).code == 0
         restart(home)
+    operators = {row["operator"] for row in meshd("nodes", "--json", home=homes[0]).json}
+    assert operators == {CertificateAuthority.open(folder / "acme").id}
     assert not any(meshd("id", "--json", home=home).json["open"] for home in homes)
