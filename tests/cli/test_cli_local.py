@@ -66,4 +66,5 @@ def test_local_mesh_runs_commands_without_setup_and_leaves_nothing_behind(tmp_pa
     assert removed.json["removed"] == ["node-1", "node-2"]
     _, alive = psutil.wait_procs(processes, timeout=5)
     assert all(process.status() == psutil.STATUS_ZOMBIE for process in alive)
-    assert [path.name for path in home.iterdir()] == ["config.toml"]
+    # The personal operator stays, because it also certifies the user's other daemons.
+    assert sorted(path.name for path in home.iterdir()) == ["config.toml", "operator"]

@@ -91,7 +91,7 @@ def test_revocations_pass_release_0_5_0_and_outlast_its_lists(acme: Path, tmp_pa
         earlier = mesh.released("operator", "admit", "manage", *signer)
         copy = operator(acme, "grant", "--narrow", earlier["capability"], "--lifetime", "1s").json
 
-        assert fails(operator(acme, "revoke", "alice", via="old"), "0.5.0")
+        assert fails(operator(acme, "revoke", "alice", via="old"), "NOT CONFIRMED")
         assert operator(acme, "revoke", "alice").json["not_enforced_by"] == ["old"]
         assert operator(stale, "revoke", copy["capability"]).code == 0
         assert operator(stale, "revoke", "0" * 16, "--unlisted").code == 0

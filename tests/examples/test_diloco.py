@@ -1,6 +1,8 @@
 """Training on the mesh gives the weights that the same rounds give in one process."""
 
 import os
+import subprocess
+import sys
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 
@@ -13,6 +15,7 @@ from meshd.client import Mesh, WorkerLost
 from meshd.demo.training import training_demo
 from meshd.examples import DIGITS, diloco, perceptron
 from meshd.examples.diloco import Trainer, TrainingState, load_part, local_change
+from meshd.host.workers.process import worker_environment
 from protocols.errors import MeshError
 from tests.bench.line import line
 from tests.patience import HUNG_S
@@ -29,6 +32,20 @@ def in_one_process(workers, taking_part):
         velocity = 0.9 * velocity + change
         weights = weights - 0.7 * (change + 0.9 * velocity)
     return weights
+
+
+def in_a_clean_process(folder, workers, taking_part):
+    """Return the result of `in_one_process` under the environment variables of a worker.
+
+    Workers do not inherit a variable such as OPENBLAS_CORETYPE, which changes how BLAS rounds.
+    """
+    script = (
+        "import sys; from tests.examples.test_diloco import in_one_process; "
+        f"sys.stdout.buffer.write(in_one_process({workers}, {taking_part}).tobytes())"
+    )
+    command = [sys.executable, "-c", script]
+    output = subprocess.check_output(command, env=worker_environment(folder), timeout=HUNG_S)
+    return np.frombuffer(output, np.float32)
 
 
 @dataclass
@@ -105,7 +122,7 @@ def test_the_weights_survive_a_lost_worker_and_a_restarted_script(tmp_path):
                         pool.workers[1].submit(os._exit, 1)
     saved = TrainingState.from_checkpoint(checkpoint)
     assert saved.rounds == 6
-    assert np.array_equal(saved.weights, in_one_process(2, [[0, 1]] * 6))
+    assert np.array_equal(saved.weights, in_a_clean_process(tmp_path, 2, [[0, 1]] * 6))
 
 
 @pytest.mark.long

@@ -15,6 +15,7 @@ from meshd.core import FrameReceived
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.host.adapters.packet_auth import PairwiseMac
+from meshd.host.adapters.packet_cipher import PairwiseCipher
 from meshd.host.config import Config
 from meshd.orbits.contacts import build_plan, policy_for
 from meshd.orbits.contacts.plan_builder import update_plan
@@ -55,7 +56,10 @@ async def test_no_alteration_ends_a_daemon_or_breaks_its_answers(tmp_path: Path)
         group.join(a, b)
         me, client = a.identity.node_id, Client(b.home)
         source = SimpleNamespace(
-            id=me, sign=a.identity.sign, authenticate=PairwiseMac(a.identity).authenticate
+            id=me,
+            sign=a.identity.sign,
+            authenticate=PairwiseMac(a.identity).authenticate,
+            cipher=PairwiseCipher(a.identity),
         )
         to = SimpleNamespace(id=b.identity.node_id)
         for sample, taken in messages:

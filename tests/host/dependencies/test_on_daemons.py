@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 import venv
@@ -29,10 +30,10 @@ SCRIPT = """# /// script
 import importlib.util, os, socket, subprocess, sys
 import greeter, msgspec
 
-print(msgspec.json.encode(sys.argv[1:]).decode(), importlib.util.find_spec("trio"), flush=True)
+print(msgspec.json.encode(sys.argv[1:3]).decode(), importlib.util.find_spec("trio"), flush=True)
 subprocess.run(["greeter-tool"], check=True)
 for attempt in (
-    lambda: socket.socket().close(),
+    lambda: socket.create_connection(("127.0.0.1", int(sys.argv[-1]))).close(),
     lambda: os.chmod(greeter.__file__, 0o777) or open(greeter.__file__, "w"),
     lambda: open(os.path.join(sys.prefix, "new"), "w"),
     lambda: open(os.path.join(sys.prefix, "..", "..", "identity.key")),
@@ -42,7 +43,10 @@ for attempt in (
     except OSError:
         print("denied")
 """
-"""A script with a compiled dependency, which also reports what its sandbox denies."""
+"""A script with a compiled dependency, which also reports what its sandbox denies.
+
+Its last argument is a port that is open on the node's loopback interface.
+"""
 
 CLIENT = """import importlib.util, helper
 from meshd.client import Job, Mesh
@@ -90,7 +94,8 @@ def run_script(folder: Path, source: str, *arguments: str) -> CommandRun:
 
 @pytest.mark.extended
 def test_script_with_a_compiled_dependency_runs_without_a_network(folder: Path) -> None:
-    run = run_script(folder, SCRIPT, "--", "--on", "é")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        run = run_script(folder, SCRIPT, "--", "--on", "é", str(server.getsockname()[1]))
     assert (run.code, run.out) == (0, '["--on","é"] None\n\n' + "denied\n" * 4), run.err
 
 

@@ -103,16 +103,20 @@ async def test_the_same_calls_drive_daemons_inside_a_trio_test(leaves_nothing, t
 def test_real_programs_run_beside_modelled_jobs(leaves_nothing, tmp_path):
     scenario = PAIR | {"hardware": [{"nodes": "a", "slots": 0}]}
     job = tmp_path / "job.toml"
-    job.write_text(f'name = "t"\nkind = "command"\ncommand = ["touch", "{tmp_path}/ran"]\n')
-    with Simulation(scenario, driver="real", allow_commands=True, logs=tmp_path / "logs") as mesh:
+    marks = tmp_path / "marks"
+    marks.mkdir()
+    job.write_text(f'name = "t"\nkind = "command"\ncommand = ["touch", "{marks}/ran"]\n')
+    with Simulation(
+        scenario, driver="real", allow_commands=True, share=[f"{marks}:rw"], logs=tmp_path / "logs"
+    ) as mesh:
         assert mesh.next_arrival(60, of=mesh.submit("a", "a", shards=1, estimate_s=0.1))
         client = mesh.client("a")
         client.submit(job)
-        wait_until((tmp_path / "ran").exists)
+        wait_until((marks / "ran").exists)
         with client.executor(workers=1) as executor:
             assert executor.submit(lambda x: x * 7, 6).result(120) == 42
             key = mesh.homes / "a/identity.key"
-            if client.status()["sandbox"]["commands"] == "basic":
+            if client.status()["sandbox"]["commands"] != "off":
                 assert isinstance(executor.submit(key.read_bytes).exception(60), OSError)
     assert "what=completed" in (tmp_path / "logs/a.log").read_text()
 
