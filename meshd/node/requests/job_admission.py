@@ -217,11 +217,18 @@ def _candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
     works: list[JobSpec | StageSpec] = [spec, *special]
     allowed = [_allowed_nodes(context, spec, work, beacons) for work in works]
     placement = spec.placement
-    is_narrowed = placement.labels or placement.operator
+    is_narrowed = placement.labels or placement.operator or _needs_special_nodes(spec)
     if placement.nodes or (is_narrowed and not context.node.roll_calls):
         for work in {shard.stage: spec.work(shard) for shard in spec.shards}.values():
             _check_settings(context, spec, work)
     return list(dict.fromkeys(chain.from_iterable(allowed)))
+
+
+def _needs_special_nodes(spec: JobSpec) -> bool:
+    """Return whether a job needs a certain accelerator, Python or platform."""
+    needs_accelerator = spec.accelerator and spec.accelerator not in (CPU, ANY_ACCELERATOR)
+    has_image = any(work.image for work in spec.works)
+    return bool(needs_accelerator or spec.python or spec.environments or has_image)
 
 
 def candidate_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
