@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from sim.outcomes.deadlines import ON_TIME
 from sim.report import plotting
+from sim.report.late_plot import COLOURS
 from sim.report.plotting import Axes, FigureSize, Plot
 from sim.sweep.sizing.verdicts import FleetResult, SizingResult, percent
 
@@ -14,19 +16,6 @@ ROWS_MAX = 48
 
 WIDTH_IN = 7.0
 """Width of the picture, in inches."""
-
-CAUSE_COLOURS = {
-    "no_contact": plotting.PURPLE,
-    "uplink": plotting.BLUE,
-    "lasers": "#c45fa6",
-    "slots": plotting.ORANGE,
-    "power": "#b39127",
-    "heat": plotting.RED,
-    "downlink": "#3aa3b8",
-    "too_long": plotting.INK,
-    "other": plotting.GREY,
-}
-"""The colour of each cause of late jobs."""
 
 
 def sizing_plot(result: SizingResult) -> Plot:
@@ -55,17 +44,17 @@ def _paint(result: SizingResult, fleets: Sequence[FleetResult], axes: Axes) -> N
             hatched = {"fill": False, "hatch": "////", "edgecolor": plotting.GREY, "linewidth": 0.5}
             bar(row, 0, left, "ruled out by a bound", **hatched)
             continue
-        bar(row, 0, left, "on time", color=plotting.GREEN)
+        bar(row, 0, left, "on time", color=COLOURS[ON_TIME])
         each = (1 - left) / max(1, sum(fleet.late.values()))
         for cause, count in fleet.late.items():
-            bar(row, left, each * count, cause.replace("_", " "), color=CAUSE_COLOURS[cause])
+            bar(row, left, each * count, cause.replace("_", " "), color=COLOURS[cause])
             left += each * count
     for row, fleet in enumerate(fleets):
         is_chosen = fleet.values == result.smallest
         text = fleet.share_text + (", smallest" if is_chosen else "")
         axes.text(101.5, row, text, va="center", size=8, weight="bold" if is_chosen else "normal")
     target = f"target, {percent(result.on_time_min)}"
-    axes.axvline(100 * result.on_time_min, color=plotting.INK, ls="--", lw=1, label=target)
+    axes.axvline(100 * result.on_time_min, color=plotting.MUTED, ls="--", lw=1, label=target)
     axes.set_yticks(range(len(fleets)), [fleet.name for fleet in fleets])
     axes.set(xlim=(0, 100), ylim=(len(fleets) - 0.4, -0.6), xlabel="share of jobs, %")
     axes.grid(axis="y", visible=False)

@@ -27,7 +27,7 @@ from sim.sweep.folder import SweepPlan, claim_folder, set_aside_outdated, whole_
 from sim.sweep.runner import Sweep, SweepProgress, records_of, run_sweep
 from sim.sweep.sizing.bound import Ceiling, ceiling_of
 from sim.sweep.sizing.grid import Candidate
-from sim.sweep.sizing.verdicts import FleetResult, SizingResult, StartResult, closest, judge_fleet
+from sim.sweep.sizing.verdicts import FleetResult, SizingResult, StartResult, judge_fleet
 from sim.sweep.trial import Trial
 from sim.sweep.workers import Workers
 
@@ -61,20 +61,54 @@ class FleetSearch:
     def find_smallest(self) -> SizingResult:
         """Run candidates until the first that passes is known.
 
-        If none passes, the closest runs to its end at every start time, to show what limits it.
+        If none passes, the search goes on for the best, to show what limits it.
 
         Raises:
             InputError: If a run on which the answer depends ends with an error.
         """
-        self._load([self._stoppable(t) for each in self._candidates for t in each.trials])
+        first = self._first_passing()
+        if first is None:
+            return self._result(self._find_best(), len(self._candidates))
+        return self._result(first, first + 1)
+
+    def _first_passing(self) -> int | None:
+        self._load_all()
         while (first := self._first_unrefuted()) is not None and self._wanted(first):
             self._raise_failure(first)
             self._run_round(first)
-        if first is not None:
-            return self._result(first, first + 1)
-        best = closest([self._verdict(index) for index in range(len(self._candidates))])
+        return first
+
+    def _find_best(self) -> int:
+        """Return the candidate with the highest share at its worst start, by branch and bound.
+
+        The share of a stopped run only suggests an order. The most promising candidate runs to its
+        end, and its share becomes the target of a search among the others.
+        """
+        fleets = [self._verdict(index) for index in range(len(self._candidates))]
+        best, *rest = sorted(range(len(fleets)), key=lambda n: (*fleets[n].rank, n), reverse=True)
         self._run_whole([best])
-        return self._result(best, len(self._candidates))
+        while rest and (found := self._first_better(best, rest)) is not None:
+            best = rest[found]
+            rest = rest[found + 1 :]
+            self._run_whole([best])
+        self._load_all()
+        return best
+
+    def _first_better(self, best: int, others: Sequence[int]) -> int | None:
+        """Return the position of the first of some candidates that is better than `best`.
+
+        Each begins with the worst start time of `best`, which is the most likely to refute it.
+        """
+        worst = min(self._runs[best].values(), key=lambda run: run.on_time)
+        rivals = [
+            Candidate(values, tuple(sorted(trials, key=lambda trial: trial.seed != worst.seed)))
+            for values, trials in (self._candidates[index] for index in others)
+        ]
+        options = self._options._replace(
+            on_time_min=math.nextafter(worst.on_time, 1),
+            on_run=lambda position, run: self._options.on_run(others[position], run),
+        )
+        return FleetSearch(rivals, options)._first_passing()
 
     def run_all(self) -> SizingResult:
         """Run every candidate to its end at every start time, without bounds.
@@ -86,8 +120,8 @@ class FleetSearch:
         self._ceiling(0)  # This finds most mistakes of the scenario before any run starts.
         self._run_whole(indices)
         first = self._first_unrefuted()
-        best = closest([self._verdict(index) for index in indices]) if first is None else first
-        return self._result(best, len(indices))
+        best = max(indices, key=lambda index: self._verdict(index).rank)
+        return self._result(best if first is None else first, len(indices))
 
     def _result(self, best: int, shown: int) -> SizingResult:
         fleets = tuple(map(self._verdict, range(shown)))
@@ -97,7 +131,7 @@ class FleetSearch:
 
     def _verdict(self, index: int) -> FleetResult:
         runs = [run for _, run in sorted(self._runs[index].items())]
-        ceiling = Ceiling() if runs else self._ceiling(index)
+        ceiling = self._ceilings.get(index, Ceiling()) if runs else self._ceiling(index)
         return judge_fleet(self._candidates[index], runs, ceiling, self._options.on_time_min)
 
     def _first_unrefuted(self, start: int = 0) -> int | None:
@@ -158,6 +192,9 @@ class FleetSearch:
         ):
             self._failures[self._index[failure.changes]] = failure
         self._load(trials)  # Another process may have finished some of them.
+
+    def _load_all(self) -> None:
+        self._load([self._stoppable(trial) for each in self._candidates for trial in each.trials])
 
     def _load(self, trials: Sequence[Trial]) -> None:
         """Note the results of those trials that the folder already has."""

@@ -57,6 +57,11 @@ class FleetResult(msgspec.Struct, frozen=True):
     runs: tuple[StartResult, ...] = ()
 
     @property
+    def rank(self) -> tuple[bool, float]:
+        """A sort key that rises with the share on time. A run counts for more than a bound."""
+        return bool(self.runs), self.on_time or 0.0
+
+    @property
     def name(self) -> str:
         return " ".join(f"{key}={text}" for key, text in zip(self.values, self.texts, strict=True))
 
@@ -89,7 +94,7 @@ class SizingResult(msgspec.Struct, frozen=True):
     smallest: dict[str, Any] | None
     """The values of the first fleet that passes at every start time, or None if none does."""
     best: FleetResult
-    """The smallest fleet, or else the one that came closest."""
+    """The smallest fleet, or else the one with the highest share."""
     candidates: tuple[FleetResult, ...]
     untried: int
     """The number of candidates after the smallest fleet that are left out of `candidates`."""
@@ -109,16 +114,10 @@ def judge_fleet(
         return FleetResult(values, "open")
     worst = min(runs, key=lambda run: run.on_time)
     status: FleetStatus = "passes" if len(runs) == len(candidate.trials) else "open"
-    if any(run.stopped or run.on_time < on_time_min for run in runs):
+    if min(worst.on_time, ceiling.on_time) < on_time_min or any(run.stopped for run in runs):
         status = "fails"
     limit = next(iter(worst.late), "")
     return FleetResult(values, status, worst.on_time, worst.late, limit, worst.stopped, (*runs,))
-
-
-def closest(fleets: Sequence[FleetResult]) -> int:
-    """Return the index of the fleet with the highest share. A run counts for more than a bound."""
-    ranks = [(bool(fleet.runs), fleet.on_time or 0.0) for fleet in fleets]
-    return ranks.index(max(ranks))
 
 
 def percent(share: float) -> str:

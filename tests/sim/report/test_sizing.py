@@ -213,6 +213,19 @@ def test_a_hopeless_run_stops_and_counts_only_for_targets_that_it_has_missed(fle
     assert [sum(each.late.values()) for each in whole.candidates] == [20, 0, 20]
 
 
+@pytest.mark.long
+def test_the_best_of_fleets_that_fail_is_not_the_one_that_fails_last(fleet: Path) -> None:
+    """One table has two hopeless requests at its start, and the other has five at its end."""
+    for name, hopeless in (("early", range(2)), ("late", range(5, 10))):
+        rows = (f"{10 + 4 * n},1,0.5" if n in hopeless else f"{10 + 4 * n},1,3" for n in range(10))
+        Path(name).write_text("\n".join(["at,estimate_s,deadline_s", *rows]))
+    # A fault disables the bound, which would rule out both.
+    fleet.write_text(CABLE + 'timeline = [{ at = "100s", do = "kill", nodes = "s" }]')
+    result = search_of(fleet, "jobs[0].table=early,late", InProcess()).find_smallest()
+    assert result.smallest is None
+    assert (result.best.texts, result.best.on_time, len(result.best.runs)) == (["early"], 0.8, 3)
+
+
 def with_speed(trial, speed: float):
     scenario = trial.document.scenario
     slow = replace(scenario, node=replace(scenario.node, speed=speed))
