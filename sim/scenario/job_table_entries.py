@@ -6,13 +6,13 @@ a run's folder and a sweep's workers receive them with the scenario.
 
 from __future__ import annotations
 
-import csv
-import io
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from pathlib import PurePath
 from typing import Any
 
+from meshd.base.escaping import csv_lines
 from meshd.base.names import did_you_mean
 from sim.scenario.actions import Submit
 from sim.scenario.errors import ScenarioError
@@ -77,15 +77,14 @@ def _as_csv(table: Any, where: str) -> str:
         advice = "give the path of a CSV file, a list of dictionaries or a DataFrame"
         raise ScenarioError(f"the table has no rows with named columns: {advice}", where)
     headings = list(dict.fromkeys(key for row in rows for key in row))
-    text = io.StringIO()
-    writer = csv.writer(text, delimiter="\t", lineterminator="\n")
-    writer.writerow(headings)
-    writer.writerows([_cell(row.get(key)) for key in headings] for row in rows)
-    return text.getvalue()
+    cells = ([_cell(row.get(key)) for key in headings] for row in rows)
+    return "".join(csv_lines(map(str, headings), cells))
 
 
-def _cell(value: Any) -> str:
+def _cell(value: Any) -> object:
     value = from_numpy(value)
     if isinstance(value, timedelta):
-        return f"{value.total_seconds()} s"
-    return "" if value is None or str(value) in ("<NA>", "NaT") else str(value)
+        return f"{value.total_seconds():f} s"
+    if isinstance(value, str):  # `csv_lines` would escape an ASCII minus sign as a formula.
+        return re.sub(r"^-(?=[\d.])", "\u2212", value)
+    return None if str(value) in ("<NA>", "NaT") else value

@@ -37,6 +37,9 @@ _DATE_OR_CLOCK = re.compile(r"\d:\d\d|\d[-/.]\d+[-/.]\d")
 _DAY_NUMBER = re.compile(r"[45]\d{4}\.\d{4,}")
 """Pattern for the number of days by which a spreadsheet stores a time from 2009 to 2064."""
 
+_ORIGINS = frozenset(("from", "place"))
+"""The keys that say where a request comes from, as coordinates do. A row needs only one."""
+
 
 class TimedJob(NamedTuple):
     """A job of a table, with its arrival time."""
@@ -182,7 +185,8 @@ class _JobReader:
         units = [unit_beside(row, name, is_unit)[1] for name in self._used]
         for key, source in self._sources.items():
             if (value := value_of(key, source, row)) is None:
-                self._empty[row.headings[source.column]] += 1
+                if key not in _ORIGINS:
+                    self._empty[row.headings[source.column]] += 1
             else:
                 values[key] = value
                 if source.column and not isinstance(value, str | bool):
@@ -192,8 +196,8 @@ class _JobReader:
         words = [axis.text_in(row) for axis in axes]
         if not all(map(is_missing, words)):
             place = ",".join(words)
-        elif axes and not place:
-            self._empty["coordinates"] += 1
+        elif not (place or "from" in values) and (axes or _ORIGINS & self._sources.keys()):
+            self._empty["an origin"] += 1
         if place and "from" in values:
             raise ValueError("it has both a place and a node in `from`: keep one")
         if place:

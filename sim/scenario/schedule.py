@@ -125,8 +125,7 @@ def steps_of(
 ) -> list[ScheduledAction]:
     """Expand an entry of the timeline, or a script's action, into steps on named nodes.
 
-    The steps are the announcement that a `warning` asks for, the action itself, and the end that
-    `for` asks for. All apply to the same nodes, which are selected for the time of the action.
+    The action, its `warning` and its end apply to the nodes that are selected for its own time.
 
     Args:
         where: The key path of the entry, or "" for a script's action.
@@ -137,14 +136,13 @@ def steps_of(
         ScenarioError: If a name, a pattern, a region or the `warning` is invalid.
     """
     at = entry.at
+    rng = rng or random_stream(seed, "arrivals", where)
     if isinstance(entry.action, Submit) and entry.action.table:
-        rng = rng or random_stream(seed, "arrivals", where)
         return _table_jobs(entry.action, at, scenario, topology, rng, where, warn)
     action = _resolve_drawn(entry.action, topology, seed, where)
     if isinstance(action, Submit | Serve):
         action = _placed(action, scenario, topology.folder, where, warn)
     if isinstance(action, Submit):
-        rng = rng or random_stream(seed, "arrivals", where)
         action = _with_workflow(action, scenario, topology, where) if action.workflow else action
         return _jobs(action, at, scenario, rng, where, warn)
     what = f"`{action.__struct_config__.tag}`" + (f" of {where}" if where else "")
@@ -159,8 +157,7 @@ def steps_of(
             which = "none of its nodes" if named else "no satellite of the mesh"
             warn(f"{what} does nothing at {time}, because {which} is over {action.over}")
             return []
-        changes = {key: inside, "over": UNSET, "radius_km": UNSET}
-        action = msgspec.structs.replace(action, **changes)
+        action = msgspec.structs.replace(action, **{key: inside}, over=UNSET, radius_km=UNSET)
     elif getattr(action, "nodes", None) == ():
         warn(f"{what} does nothing, because its list of nodes is empty")
         return []

@@ -226,6 +226,7 @@ CONSTELLATIONS = (
         "bytes",
         "bad-scenario",
     ),
+    Limit("jobs from one table of a scenario", "sim.scenario:TABLE_JOBS_MAX", "", "bad-scenario"),
     Limit("members of a scenario that uses cables", "sim.scenario:CABLED_MAX", "", "bad-scenario"),
     Limit(
         'nodes in a scenario without `roster = "all"`',

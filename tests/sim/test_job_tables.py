@@ -97,9 +97,18 @@ def test_columns_have_own_names_and_weighted_sums() -> None:
 
 
 @pytest.mark.parametrize(
-    "table", ["at,place\n1,Paris\n2,Nairobi\n3,cape", "at,lat,lon\n1,49,2\n2,1.3S,37E\n3,-34,18"]
+    "table",
+    [
+        "at,place\n1,Paris\n2,Nairobi\n3,cape",
+        "at,lat,lon\n1,49,2\n2,1.3S,37E\n3,-34,18",
+        [
+            {"at": 1, "place": "Paris"},
+            {"at": 2, "place": "-1.3,37"},
+            {"at": 3, "lat": -34, "lon": 18},
+        ],
+    ],
 )
-def test_a_request_with_a_place_goes_to_the_nearest_station(table: str) -> None:
+def test_a_request_with_a_place_goes_to_the_nearest_station(table: Any) -> None:
     replay = Replay(table, ORBITS)
     assert replay.values("source") == replay.values("sink") == ["London", "Cape", "Cape"]
     assert replay.warnings == []
