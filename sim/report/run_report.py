@@ -316,7 +316,7 @@ def _jobs(jobs: tuple[JobOutcome, ...], finish: Instant, file: str) -> str:
     rows = [_job(job, finish) for job in jobs[:JOBS_MAX]]
     header = ("job", "submitted, UTC", "at", "status", "took, s", "shards delivered", "replaced")
     note = cap_note(JOBS_MAX, len(jobs), "jobs")
-    return _capped(note, file) + html.table(header, rows)
+    return _capped(note, file) + html.table((*header, "why late"), rows)
 
 
 def _client_letters(outcome: Outcome) -> str:
@@ -344,7 +344,6 @@ def _capped(note: str, file: str) -> str:
 def _job(job: JobOutcome, finish: Instant) -> tuple[str | float, ...]:
     timing = job_timing(job, finish)
     status = f"{job.status}, {job.code}" if job.code else job.status
-    status += f" ({job.late_cause})" if job.late_cause else ""
     if timing.ending == "failed" and job.ended_at is not None:
         status += f", after {format_number((job.ended_at - job.submitted_at) / SECOND)} s"
     return (
@@ -355,6 +354,7 @@ def _job(job: JobOutcome, finish: Instant) -> tuple[str | float, ...]:
         _took(timing, SECOND),
         f"{job.delivered} of {job.size}",
         float(job.replaced),
+        job.late_cause,
     )
 
 
