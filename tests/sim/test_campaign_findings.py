@@ -7,6 +7,7 @@ import pytest
 from tests.stored_scenarios import violation_in
 
 FINDINGS = {
+    "rollback-after-a-takeover": "A damaged file is fetched from the earlier origin.",
     "list-for-an-outdated-presence": "A presence without features hides no second copies.",
     "wait-for-a-dial-that-never-ends": "Nothing waits for a dial that never ends.",
     "copy-unknown-to-a-new-coordinator": "A coordinator looks for copies of a lost input.",

@@ -1,12 +1,14 @@
-"""Uses a store on a small disk that is full to its last byte., in a process of its own."""
+"""Uses a store on a small disk that is full to its last byte, in a process of its own."""
 
 import os
+import sqlite3
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import trio
 
+from meshd.core.ports import StoreBlocked
 from meshd.host.adapters.store import Store
 from meshd.host.adapters.store_reserve import make_room_to_start
 
@@ -23,11 +25,28 @@ def fill(home: Path) -> None:
                     file.write(bytes(size))
 
 
+async def commit_after_a_reader(home: Path, store: Store) -> None:
+    """Let a reader keep the log from being reused until the disk is full, and then commit."""
+    with closing(sqlite3.connect(home / "store.db", isolation_level=None)) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT count(*) FROM rows").fetchall()
+        with suppress(StoreBlocked):
+            while True:
+                await store.commit([("large", os.urandom(100_000))])
+                fill(home)
+    with suppress(StoreBlocked):  # A daemon retries.
+        await store.commit([("large", os.urandom(100_000))])
+    await store.commit([("large", os.urandom(100_000))])
+
+
 async def main(home: Path, ending: str) -> None:
     make_room_to_start(home)
     store = Store(home / "store.db", keeps_reserve=True)
     before = len(store.load())
     await store.commit([("large", b"")])
+    if ending == "reader":
+        await commit_after_a_reader(home, store)
+        return
     for number in range(COMMITS):
         fill(home)
         await store.commit([("large", os.urandom(100_000)), (f"{before}/{number}", bytes(1_000))])

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -31,6 +32,7 @@ def test_commits_succeed_on_a_full_disk_across_checkpoints_and_restarts(kind, tm
     trial = f"{sys.executable} -P {full_disk_trial.__file__} disk"
     result = on_disk(f"{trial} close; {trial} crash; {trial} close")
     assert (result.stderr, result.stdout.split()) == ("", ["120", "240", "360"])
+    assert on_disk(f"{trial} reader").stderr == ""
 
 
 async def test_a_store_works_where_nothing_can_be_preallocated(tmp_path, monkeypatch):
@@ -43,10 +45,36 @@ async def test_a_store_works_where_nothing_can_be_preallocated(tmp_path, monkeyp
     store.close()
 
 
-def test_a_start_on_a_full_disk_is_refused_once_the_ballast_is_used_up(tmp_path, monkeypatch):
-    for module in (disk_space, store_reserve):
-        monkeypatch.setattr(module, "growth_bytes", lambda folder: 0)
-    (tmp_path / "store.db-reserve").write_bytes(bytes(store_reserve.START_BYTES))
-    store_reserve.make_room_to_start(tmp_path)
-    with pytest.raises(MeshError, match="is full"):
+@pytest.mark.parametrize(("owed_steps", "steps_left"), [(0, 3), (2, 1), (4, None)])
+def test_a_start_shrinks_the_ballast_until_it_has_room(
+    tmp_path, monkeypatch, owed_steps, steps_left
+):
+    """The first `owed_steps` of the ballast go to the share that the disk keeps for root."""
+    step = store_reserve.START_BYTES
+    ballast = tmp_path / "store.db-reserve"
+    ballast.write_bytes(bytes(4 * step))
+
+    def growth_bytes(folder):
+        return max(0, (4 - owed_steps) * step - ballast.stat().st_size)
+
+    monkeypatch.setattr(store_reserve, "growth_bytes", growth_bytes)
+    if steps_left is None:
+        with pytest.raises(MeshError, match="is full"):
+            store_reserve.make_room_to_start(tmp_path)
+    else:
         store_reserve.make_room_to_start(tmp_path)
+        assert ballast.stat().st_size == steps_left * step
+
+
+@pytest.mark.parametrize(
+    ("size", "allocated", "used"),
+    [
+        (40 << 20, 64 << 20, 40 << 20),  # XFS has preallocated.
+        (10, 4096, 4096),
+        (1 << 30, 4096, 4096),  # The file is sparse.
+        (0, 1 << 30, 1 << 30),  # Its writer has called fallocate.
+    ],
+)
+def test_only_the_blocks_that_a_writer_has_asked_for_are_used(size, allocated, used):
+    status = SimpleNamespace(st_size=size, st_blocks=allocated // 512)
+    assert disk_space.used_bytes(status) == used
