@@ -313,7 +313,6 @@ class Scheduler:
             Bid: self.coordinator.on_bid,
             Steal: self.stealing.on_steal,
             Yield: self.coordinator.on_yield,
-            Offer: self.runner.on_offer,
             InputsReady: self.runner.on_inputs,
             NewGuardians: self.runner.on_new_leader,
             NotLeader: self.runner.on_new_leader,
@@ -737,6 +736,8 @@ class Scheduler:
                 return []  # In a lattice, this node may have left the job's region by now.
             case Probe():
                 return self.runner.on_probe(source, message, now, behind_ns)
+            case Offer():
+                return self.runner.on_offer(source, message, now, self.loads.trip_ns(source, now))
         handler = self._handlers.get(type(message), self.coordinator.on_message)
         return handler(source, message, now)
 

@@ -15,6 +15,7 @@ from math import inf
 from operator import attrgetter
 from typing import Generic, NamedTuple, TypeVar
 
+from meshd.scheduler.placement.overload import Demand, worth_serving
 from meshd.scheduler.placement.slot_plan import ONE_SLOT, Size, SlotPlan, total_size
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.jobspec import STOP_GRACE_S
@@ -60,6 +61,9 @@ YIELD_NS = MINUTE
 Pipeline stages that are accepted later cannot block the task, which prevents its starvation.
 """
 
+NEVER = 1 << 63
+"""A time after every other."""
+
 
 @dataclass(slots=True)
 class SlotTask:
@@ -96,6 +100,8 @@ class SlotTask:
     """Time from which newly accepted pipeline stages cannot block it, or None if none has yet."""
     is_turn: bool = False
     """Whether the task is a turn of a service, for which callers wait."""
+    starts_by: Instant = NEVER
+    """The latest start with which the task is expected to meet its deadline. Later, it is late."""
 
 
 class StoppingTask(NamedTuple):
@@ -124,6 +130,10 @@ class SlotSchedule(Generic[Key]):
     among that tenant's users, so a tenant gains nothing by having many. A user's turn of a service
     goes before that user's other tasks, but not twice in a row.
 
+    If that order would miss a deadline, the order of `worth_serving` replaces age. A late task,
+    which can no longer meet its deadline, starts only if no other of its priority is ready. It may
+    use an idle slot, since its estimate can be too high.
+
     If the first task does not fit, it reserves its room, and others start only if they do not delay
     it. This is EASY backfilling.
 
@@ -147,6 +157,8 @@ class SlotSchedule(Generic[Key]):
         """The same counts for the users of each tenant."""
         self.stopping: dict[Hashable, StoppingTask] = {}
         """The tasks that have been removed but still occupy their room, by the caller's names."""
+        self._late_from = NEVER
+        """A time until which no waiting task is late."""
         self._began_turn = False
         """Whether the task that has started last is a turn."""
         self.changes = 0
@@ -183,6 +195,7 @@ class SlotSchedule(Generic[Key]):
         """Queue an accepted task, which replaces one of its tenant's slot reservations if any."""
         self._admit(task.tenant, task.user)
         self._waiting[key] = task
+        self._late_from = min(self._late_from, task.starts_by)
         self.changes += 1
         held = next((hold for hold in self._holds if hold[0] == task.tenant), None)
         if held is not None:
@@ -228,6 +241,7 @@ class SlotSchedule(Generic[Key]):
             self.room = self.room.plus(task.size)
         self._waiting.pop(key, None)
         if not self._waiting:
+            self._late_from = NEVER
             self._turns.clear()
             self._user_turns.clear()
 
@@ -262,9 +276,11 @@ class SlotSchedule(Generic[Key]):
         if not self.room.slots:
             return
         ready = [key for key, task in self._waiting.items() if task.ready]
+        if len(ready) > 1 and self._plan_by_age(ready, now) is None:
+            ready = list(dict.fromkeys([*self._worth_serving(ready, now), *ready]))
         head = None
         while ready and self.room.slots:
-            key = ready[0] if len(ready) == 1 else self._next(ready)
+            key = ready[0] if len(ready) == 1 else self._next(self._in_time(ready, now))
             ready.remove(key)
             task = self._waiting[key]
             if not task.size.fits_in(self.room):
@@ -315,6 +331,16 @@ class SlotSchedule(Generic[Key]):
             return task.size.fits_in(self.room) and (fits_beside or ends_before)
 
         return [key for key in ready if is_harmless(self._waiting[key])]
+
+    def _in_time(self, ready: list[Key], now: Instant) -> list[Key]:
+        """Return the ready tasks without the late ones, unless all of their priority are late."""
+        if now <= self._late_from:
+            return ready
+        tasks = {key: self._waiting[key] for key in ready}
+        timely = {task.priority for task in tasks.values() if now <= task.starts_by}
+        return [
+            k for k, task in tasks.items() if now <= task.starts_by or task.priority not in timely
+        ]
 
     def _next(self, ready: list[Key]) -> Key:
         first = self._waiting[ready[0]]
@@ -490,7 +516,9 @@ class SlotSchedule(Generic[Key]):
         best = None
         most_ns = 0
         plan = self._plan(now)
-        for key, task in self._waiting.items():
+        waiting = self._waiting
+        for key in self._in_time(list(waiting), now + away_ns):
+            task = waiting[key]
             ends_ns = plan.place(task.size, self._run_ns(task))
             run_there_ns = int(task.work_ns / speed)
             moving_ns = away_ns + task.fed_ns
@@ -533,11 +561,42 @@ class SlotSchedule(Generic[Key]):
         """Return a plan that also has the waiting tasks and reservations of at least `priority`."""
         if self._holds:
             self._holds = {ask: hold for ask, hold in self._holds.items() if hold.until > now}
-        plan = self._plan(now, victims)
-        ahead: list[SlotTask | _Hold] = [*self._waiting.values(), *self._holds.values()]
-        speed = self.speed
-        plan.place_all([(t.size, int(t.work_ns / speed)) for t in ahead if t.priority >= priority])
+        keys = [key for key, task in self._waiting.items() if task.priority >= priority]
+        plan = self._plan_by_age(keys, now, victims)
+        if plan is None:  # A task that is given up delays no other of its priority.
+            served = self._worth_serving(keys, now)
+            higher = (key for key in keys if self._waiting[key].priority > priority)
+            tasks = [self._waiting[key] for key in dict.fromkeys([*higher, *served])]
+            plan = self._plan(now, victims)
+            plan.place_all([(task.size, self._run_ns(task)) for task in tasks])
+        holds = (hold for hold in self._holds.values() if hold.priority >= priority)
+        plan.place_all([(hold.size, int(hold.work_ns / self.speed)) for hold in holds])
         return plan
+
+    def _plan_by_age(
+        self, keys: list[Key], now: Instant, victims: Container[Key] = ()
+    ) -> SlotPlan | None:
+        """Return a plan that also has these waiting tasks, or None if one of them would be late."""
+        tasks = [self._waiting[key] for key in keys]
+        speed = self.speed
+        plan = self._plan(now, victims)
+        plan.place_all([(task.size, int(task.work_ns / speed)) for task in tasks])
+        if now + plan.at_ns <= self._late_from:
+            return plan
+        if len({task.starts_by + self._run_ns(task) for task in tasks}) == 1:
+            return plan if now <= self._late_from else None  # No order saves a single job.
+        plan = self._plan(now, victims)
+        for task in tasks:
+            plan.place(task.size, self._run_ns(task))
+            if now + plan.at_ns > task.starts_by:
+                return None
+        return plan
+
+    def _worth_serving(self, keys: list[Key], now: Instant) -> list[Key]:
+        """Return those of some waiting tasks that can all be in time, in their order."""
+        tasks = (self._waiting[key] for key in keys)
+        demands = [Demand(t.priority, t.size, self._run_ns(t), t.starts_by - now) for t in tasks]
+        return [keys[index] for index in worth_serving(demands, self._plan(now), self.slots)]
 
     def _run_ns(self, task: SlotTask) -> Duration:
         return int(task.work_ns / self.speed)

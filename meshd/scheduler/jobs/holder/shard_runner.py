@@ -45,6 +45,7 @@ from meshd.scheduler.jobs.holder.held_shard import (
     expected_run_ns,
     is_piped,
     is_powered_too_late,
+    latest_start,
     with_own_wheels,
 )
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
@@ -209,11 +210,16 @@ class ShardRunner:
         bid = self.bidder.bid(scheduler, probe, now, behind_ns)
         return [self._messenger.send(scheduler, bid, now)]
 
-    def on_offer(self, scheduler: NodeId, offer: Offer, now: Instant) -> list[Effect]:
+    def on_offer(
+        self, scheduler: NodeId, offer: Offer, now: Instant, trip_ns: Duration = 0
+    ) -> list[Effect]:
         """Accept an offered shard and fetch its blobs, or decline it with a code.
 
         This is idempotent: a repeated offer is accepted again, but the shard runs only once. A full
         node hands back a queued shard if the offer outranks it.
+
+        Args:
+            trip_ns: The one-way delay to the coordinator.
         """
         lease = (offer.job, offer.shard, offer.epoch)
         known = self.held.get(lease)
@@ -239,6 +245,7 @@ class ShardRunner:
         if self._outages.obstacle(self._me, now, run_ns):
             decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
             return [self._messenger.send(scheduler, decline, now)]
+        task.starts_by = latest_start(offer, run_ns, trip_ns)
         begins = self.supply.earliest(run_ns, now, declared.slots)
         if begins is None or is_powered_too_late(offer, run_ns, begins, now):
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)

@@ -1,0 +1,61 @@
+"""Chooses the waiting tasks that a node serves when it cannot meet all their deadlines.
+
+The rule is that of Moore and Hodgson (1968), which leaves the fewest tasks late on one slot. Tasks
+are planned in the order of their deadlines. Whenever one would be late, the longest so far is given
+up, because that saves the most time for the others.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from meshd.scheduler.placement.slot_plan import Size, SlotPlan
+from protocols.types import Duration
+
+
+class Demand(NamedTuple):
+    """What a waiting task asks of its node."""
+
+    priority: int
+    size: Size
+    run_ns: Duration
+    slack_ns: Duration
+    """The longest further wait with which the task still meets its deadline."""
+
+
+def worth_serving(demands: Sequence[Demand], plan: SlotPlan, slots: int) -> list[int]:
+    """Return the indices of the tasks that can all be in time, in the order in which to start them.
+
+    No task is given up for one of lower priority.
+
+    Args:
+        plan: A plan of the running tasks, which cannot be used afterwards.
+        slots: The node's slots, among which the time of a task that is given up is divided.
+    """
+    order = sorted(range(len(demands)), key=lambda index: _rank(demands[index]))
+    served: set[int] = set()
+    saved_ns = 0
+    for _, indices in groupby(order, key=lambda index: demands[index].priority):
+        longest: list[tuple[Duration, int]] = []
+        for index in indices:
+            _, size, run_ns, slack_ns = demands[index]
+            work_ns = run_ns * size.slots
+            plan.advance(size)
+            excess_ns = plan.at_ns - saved_ns - slack_ns
+            if excess_ns > 0:
+                gain_ns = -longest[0][0] if longest else 0
+                if slack_ns < 0 or gain_ns <= work_ns or gain_ns // slots < excess_ns:
+                    continue
+                served.remove(heapq.heappop(longest)[1])
+                saved_ns += gain_ns // slots
+            plan.place(size, run_ns)
+            served.add(index)
+            heapq.heappush(longest, (-work_ns, index))
+    return [index for index in order if index in served]
+
+
+def _rank(demand: Demand) -> tuple[int, Duration]:
+    return -demand.priority, demand.slack_ns + demand.run_ns
