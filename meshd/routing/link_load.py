@@ -31,6 +31,8 @@ class LinkLoad:
         """A function that returns how many bytes of at least some priority this node will fetch
         from a source in the pass that begins at an instant. A further fetch waits behind them.
         """
+        self.on_sent: Callable[[NodeId, int, Instant], None] = lambda node, size_bytes, now: None
+        """A function to call when a piece of a blob has left for a node, with the piece's size."""
 
     def queue_ns(self, neighbour: NodeId, now: Instant) -> Duration:
         """Return the time that the link to a neighbour needs to send its announced transfers."""

@@ -24,7 +24,7 @@ PHRASES = {
     Awaited.STAGE: "the outputs of an earlier stage",
     Awaited.RETRY: "`meshd job retry`, because a shard that it needs has failed",
     Awaited.TURN: "its turn to be offered to a node",
-    Awaited.THIN_ROUTE: "earlier offers to cross the slow route to {node}",
+    Awaited.THIN_ROUTE: "earlier offers and inputs to cross the slow route to {node}",
     Awaited.HOST: "a node that hosts its part of the job",
     Awaited.BIDS: "the bids of the nodes that may run it",
     Awaited.NODE: "a node that may run it",

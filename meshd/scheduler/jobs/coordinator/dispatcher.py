@@ -6,10 +6,12 @@ import dataclasses
 from collections.abc import Iterable
 
 from meshd.core import Effect, Note
-from meshd.network.blobs.server import PUSHED_MAX
+from meshd.network.blobs.server import PUSHED_MAX, pushed_bytes_max
+from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.coordinator.batches import ShardBatcher, is_tiny
 from meshd.scheduler.jobs.coordinator.beside import offer_beside
+from meshd.scheduler.jobs.coordinator.input_backlog import InputBacklog, Inputs
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.last_voters import LastVoters
 from meshd.scheduler.jobs.coordinator.lease_grants import LeaseGrants
@@ -19,6 +21,7 @@ from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.coordinator.waits import WaitPolicy
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.states import Phase
+from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.broker import ResourceBroker, ShardPlacement
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES
@@ -26,7 +29,7 @@ from meshd.scheduler.placement.widening import WIDE_RUN_NS
 from protocols.errors import InputError
 from protocols.job import Accept, Decline, Finished, ShardMessage
 from protocols.jobspec import JobSpec, StageSpec
-from protocols.types import SECOND, Instant, JobId, NodeId
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 OFFERS_MAX = 64
 """Maximum number of one job's shards that are being placed or awaiting acceptance at a time.
@@ -42,6 +45,9 @@ NEXT_OFFERS_NS = SECOND // 10
 """Maximum delay before the next round of offers for a job that has too many shards for
 one round.
 """
+
+LINK_RETRY_NS = SECOND
+"""Shortest time after which a job that a busy link has turned away is placed again."""
 
 BATCHED = "sent in a batch of tiny shards: the node was running out of work"
 """The placement explanation shown for a shard that was offered in a batch, without an auction."""
@@ -67,6 +73,10 @@ class ShardDispatcher:
         self._grants = grants
         self._setbacks = setbacks
         self._broker = broker
+        self._context = context = broker.transfer_costs.context
+        self._rates = RouteRates(context.me, context.router)
+        self._backlog = InputBacklog()
+        context.router.link_load.on_sent = self._backlog.on_sent
 
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Start placing the job's shards that are ready to run, by auction or in batches."""
@@ -256,8 +266,42 @@ class ShardDispatcher:
         if shard not in job.gangs and (room_at := self._grants.backlogged(now).get(node)):
             job.on_backlog(room_at, node)
             return []
+        if shard not in job.gangs and (excess_ns := self._book_link(job, placement, node, now)):
+            job.on_backlog(now + max(LINK_RETRY_NS, excess_ns), node)
+            return []
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = offers.pushed(job, shard, node)
         granted = self._grants.grant(job, shard, node, now, placement.lot, placement.booking)
         self._waits.charge(job, shard, now)
         return [*pushed, *granted]
+
+    def _book_link(
+        self, job: ActiveJob, placement: ShardPlacement, node: NodeId, now: Instant
+    ) -> Duration:
+        """Add a shard's inputs to their link's backlog, or return by how much they would be late.
+
+        A job that has begun is never turned away. No job gives way to a lower priority, or to a
+        user who has had more than twice as much.
+        """
+        lot = placement.lot
+        size_bytes = holders.sent_bytes(self._context, lot, node, now) if lot.size_bytes else 0
+        if not size_bytes or size_bytes <= pushed_bytes_max(self._rates.to_bps(node, now)):
+            return 0
+        neighbour = self._context.router.first_hop_to(node, now)
+        if neighbour is None:
+            return 0
+        own = Inputs(size_bytes, job.row.spec.priority, job.user)
+        piece_ns = self._rates.blocking_ns(node, now)
+        used_ns = self._waits.queue.shares.used_ns
+
+        def goes_first(other: Inputs) -> bool:
+            return (other.priority, 2 * used_ns(own.user)) >= (own.priority, used_ns(other.user))
+
+        if len(job.waiting) == len(job.shards):
+            delay_ns = self._backlog.delay_ns(neighbour, size_bytes, goes_first, now)
+            # On a thin route, the offer and the request for the output each wait behind a piece.
+            slack_ns = job.deadline - now - lot.work_ns - lot.tail_ns - 2 * piece_ns
+            if delay_ns is not None and delay_ns > slack_ns:
+                return delay_ns - slack_ns
+        self._backlog.add(neighbour, node, own, piece_ns, now)
+        return 0
