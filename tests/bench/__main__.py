@@ -25,6 +25,7 @@ from tests.bench import (
     executor,
     fleet_sizes,
     full,
+    goodput,
     idle_groups,
     job_times,
     kernel,
@@ -108,6 +109,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "votes": votes.show,
     "outages": outages.show,
     "load": load.show,
+    "goodput": goodput.show,
     "planet": planet.show,
     "rollout": rollout.show,
     "executor": executor.show,
@@ -150,7 +152,7 @@ SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
-    *("transfer-cost", "command-memory", "resident-day", "fleet-sizes"),
+    *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 

@@ -563,10 +563,8 @@ class SlotSchedule(Generic[Key]):
             self._holds = {ask: hold for ask, hold in self._holds.items() if hold.until > now}
         keys = [key for key, task in self._waiting.items() if task.priority >= priority]
         plan = self._plan_by_age(keys, now, victims)
-        if plan is None:  # A task that is given up delays no other of its priority.
-            served = self._worth_serving(keys, now)
-            higher = (key for key in keys if self._waiting[key].priority > priority)
-            tasks = [self._waiting[key] for key in dict.fromkeys([*higher, *served])]
+        if plan is None:  # A task that is given up delays no other.
+            tasks = [self._waiting[key] for key in self._worth_serving(keys, now)]
             plan = self._plan(now, victims)
             plan.place_all([(task.size, self._run_ns(task)) for task in tasks])
         holds = (hold for hold in self._holds.values() if hold.priority >= priority)
