@@ -154,6 +154,10 @@ class Absences:
         """Return whether another node was declared dead, has left or has no valid certificate."""
         return node != self._me and (self._router.directory.is_gone(node) or self.is_excluded(node))
 
+    def is_suspected(self, node: NodeId) -> bool:
+        """Return whether a node has fallen silent, but has not been declared dead yet."""
+        return node in self._router.directory.suspects
+
     def is_presumed_lost(self, node: NodeId, now: Instant) -> bool:
         """Return whether a node is lost, or is dead or unknown without a planned outage.
 

@@ -14,24 +14,12 @@ from scipy.optimize import check_grad
 from meshd.client import Mesh, WorkerLost
 from meshd.demo.training import training_demo
 from meshd.examples import DIGITS, diloco, perceptron
-from meshd.examples.diloco import Trainer, TrainingState, load_part, local_change
+from meshd.examples.diloco import Trainer, TrainingState, load_part
 from meshd.host.workers.process import worker_environment
 from protocols.errors import MeshError
 from tests.bench.line import line
+from tests.examples.diloco_reference import in_one_process
 from tests.patience import HUNG_S
-
-
-def in_one_process(workers, taking_part):
-    """Return the weights after a round for each list of indexes, with PyTorch's Nesterov rule."""
-    weights = TrainingState.initial().weights
-    velocity = np.zeros_like(weights)
-    for index in range(workers):
-        load_part(workers, index)
-    for round_, indexes in enumerate(taking_part):
-        change = np.mean([local_change(weights, index, round_) for index in indexes], axis=0)
-        velocity = 0.9 * velocity + change
-        weights = weights - 0.7 * (change + 0.9 * velocity)
-    return weights
 
 
 def in_a_clean_process(folder, workers, taking_part):
@@ -40,7 +28,7 @@ def in_a_clean_process(folder, workers, taking_part):
     Workers do not inherit a variable such as OPENBLAS_CORETYPE, which changes how BLAS rounds.
     """
     script = (
-        "import sys; from tests.examples.test_diloco import in_one_process; "
+        "import sys; from tests.examples.diloco_reference import in_one_process; "
         f"sys.stdout.buffer.write(in_one_process({workers}, {taking_part}).tobytes())"
     )
     command = [sys.executable, "-c", script]

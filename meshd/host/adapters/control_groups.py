@@ -22,6 +22,7 @@ import psutil
 from meshd.core.shortage import KernelCounts, MemoryUse
 
 _ROOT = Path("/")
+"""The folder under which the kernel's file systems are mounted."""
 
 _MEMORY_LIMITS = ("memory.max", "memory.limit_in_bytes")
 """The file with a group's memory limit, in cgroup v2 and in v1."""

@@ -27,7 +27,7 @@ class ThreadReserve:
     """
 
     def __init__(self) -> None:
-        self._waiting: queue.SimpleQueue[tuple[Callable[[], Any], Callable[[Any], object]]]
+        self._waiting: queue.SimpleQueue[tuple[Callable[[], Any], Callable[[Any], None]]]
         self._waiting = queue.SimpleQueue()
 
     def install(self) -> None:
@@ -38,7 +38,7 @@ class ThreadReserve:
         start_threads_with(self.start)
 
     def start(
-        self, call: Callable[[], Any], deliver: Callable[[Any], object], name: str | None = None
+        self, call: Callable[[], Any], deliver: Callable[[Any], None], name: str | None = None
     ) -> None:
         """Do what `trio.lowlevel.start_thread_soon` does, but never fail for lack of a thread."""
         with suppress(queue.Empty):

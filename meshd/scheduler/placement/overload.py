@@ -17,7 +17,7 @@ from protocols.types import Duration
 
 
 class Demand(NamedTuple):
-    """What a waiting task asks of its node."""
+    """The room and the time that a waiting task needs."""
 
     priority: int
     size: Size

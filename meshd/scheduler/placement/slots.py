@@ -230,6 +230,12 @@ class SlotSchedule(Generic[Key]):
         if key in self._waiting:
             self._waiting[key].begins_at = begins_at
 
+    def move_deadlines(self, by_ns: Duration) -> None:
+        """Move the deadlines of the waiting tasks, because the clock has jumped."""
+        self._late_from += by_ns
+        for task in self._waiting.values():
+            task.starts_by += by_ns
+
     def mark_first(self, key: Key) -> None:
         """Mark a task as the first stage of a pipeline, so that earlier pipelines go before it."""
         self._waiting[key].is_first = True

@@ -66,12 +66,12 @@ class FleetSearch:
         Raises:
             InputError: If a run on which the answer depends ends with an error.
         """
-        first = self._first_passing()
+        first = self.first_passing()
         if first is None:
             return self._result(self._find_best(), len(self._candidates))
         return self._result(first, first + 1)
 
-    def _first_passing(self) -> int | None:
+    def first_passing(self) -> int | None:
         self._load_all()
         while (first := self._first_unrefuted()) is not None and self._wanted(first):
             self._raise_failure(first)
@@ -108,7 +108,7 @@ class FleetSearch:
             on_time_min=math.nextafter(worst.on_time, 1),
             on_run=lambda position, run: self._options.on_run(others[position], run),
         )
-        return FleetSearch(rivals, options)._first_passing()
+        return FleetSearch(rivals, options).first_passing()
 
     def run_all(self) -> SizingResult:
         """Run every candidate to its end at every start time, without bounds.

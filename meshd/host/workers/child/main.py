@@ -217,8 +217,8 @@ class Worker:
             finished = ShardFinished(shard.run, error.code, _shortened(error.message))
             if shard.is_turn and isinstance(error, ProgramError):
                 finished = replace(finished, turn_fault=error.fault)
-            if isinstance(error, Shortage) and self._control.peak_bytes is not None:
-                finished = replace(finished, peak_bytes=self._control.peak_bytes)
+            if isinstance(error, Shortage):
+                finished = replace(finished, peak_bytes=self._control.peak_bytes or UNSET)
         except OSError as error:  # a disk error, since malformed inputs raise MeshError
             message = f"a worker cannot read or write: {error}"
             finished = ShardFinished(shard.run, "store-failed", message)

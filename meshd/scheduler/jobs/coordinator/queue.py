@@ -30,7 +30,7 @@ SUCCESSOR_NS = SECOND
 """Time after which a job that has become the first of its line looks for room, unless called."""
 
 
-class Shortage(NamedTuple):
+class NodeShortage(NamedTuple):
     """The state of the nodes that a line needs, when one of its jobs last found no room."""
 
     reason: WaitReason
@@ -73,7 +73,7 @@ class Ahead(NamedTuple):
 class Line:
     """The jobs that wait for the same nodes."""
 
-    shortage: Shortage
+    shortage: NodeShortage
     searched_at: Instant
     members: dict[JobId, QueuedJob] = field(default_factory=dict)
     places: dict[str, list[QueuePlace]] = field(default_factory=dict)
@@ -146,7 +146,7 @@ class JobQueue:
         return line.shards.get(job.row.spec.priority, 0) if line else 0
 
     def join(
-        self, member: QueuedJob, need: Hashable, now: Instant, shortage: Shortage | None = None
+        self, member: QueuedJob, need: Hashable, now: Instant, shortage: NodeShortage | None = None
     ) -> bool:
         """Put a job in a line, and return whether it is the first, which must set its own timer.
 
@@ -272,7 +272,7 @@ class JobQueue:
             push_next(user, used_ns + member.shards * member.shard_ns)
 
 
-def _overlap(shortage: Shortage, nodes: Container[NodeId]) -> float:
+def _overlap(shortage: NodeShortage, nodes: Container[NodeId]) -> float:
     """Return the part of a line's work that is expected to run on some of `nodes`."""
     speeds = shortage.speeds
     return sum(speed for node, speed in speeds.items() if node in nodes) / sum(speeds.values())

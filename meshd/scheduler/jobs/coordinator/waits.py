@@ -16,7 +16,7 @@ from meshd.core import Effect, ReportJob
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.lifecycle import JobState
-from meshd.scheduler.jobs.coordinator.queue import JobQueue, QueuedJob, Shortage
+from meshd.scheduler.jobs.coordinator.queue import JobQueue, NodeShortage, QueuedJob
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.states import WaitReason
 from meshd.scheduler.placement.broker import ResourceBroker
@@ -126,7 +126,7 @@ class WaitPolicy:
         work = job.row.spec.work(own)
         return QueuedJob(job, len(job.waiting), work.limits.slots * self._broker.expect(work, own))
 
-    def _shortage(self, job: ActiveJob, rows: list[int], now: Instant) -> Shortage | None:
+    def _shortage(self, job: ActiveJob, rows: list[int], now: Instant) -> NodeShortage | None:
         """Return why no job with the needs of these rows could be placed, or None if some could."""
         if job.state is not JobState.RUNNING:  # Its own timer watches the missing sink.
             return None
@@ -136,7 +136,7 @@ class WaitPolicy:
         refusal_of = self._constraints.permanent_check(spec, work)
         able = [each for each in candidates if not refusal_of(each.node)]
         if not able:
-            return Shortage(WaitReason.NODE)
+            return NodeShortage(WaitReason.NODE)
         speeds = {each.node: each.slots * each.speed * self._own_share(each) for each in able}
         request = request_for(job, work, rows)
         able = self._loads.with_room_for(request, able, now, counts_fair_share=False)
@@ -149,7 +149,7 @@ class WaitPolicy:
         # A node whose beacon is too old to show a wait is taken to be full of shards like these.
         queue_ns = QUEUE_MAX * self._member(job, rows[0]).shard_ns
         free_at = now + min(each.wait_ns or queue_ns // each.slots for each in near)
-        return Shortage(WaitReason.TURN, frozenset(each.node for each in near), free_at, speeds)
+        return NodeShortage(WaitReason.TURN, frozenset(each.node for each in near), free_at, speeds)
 
     def _own_share(self, node: Candidate) -> float:
         """Return the part of a busy node's time that this coordinator expects to get."""

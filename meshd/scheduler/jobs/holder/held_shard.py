@@ -9,7 +9,6 @@ from enum import StrEnum
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.cluster.tolerances import PLACEMENT
 from meshd.core import BlobWanted, OwnerKind, RunShard
 from meshd.core.effects import ProgramAccess
 from meshd.scheduler.jobs.timing import FETCH_NS
@@ -31,9 +30,6 @@ Lease = tuple[JobId, int, int]
 
 MEGABYTE = 1 << 20
 """Number of bytes in the "MB" of a job's memory and output limits (one mebibyte)."""
-
-RESULT_TRIPS = 3
-"""Number of one-way trips until a result is at its sink: the report, a request and the output."""
 
 EPOCHS_BACK_MAX = 4
 """Number of epochs before that of an offer in which a node looks for a run of the same shard."""
@@ -316,23 +312,6 @@ def declared_size(offer: Offer) -> Size:
 def is_piped(offer: Offer) -> bool:
     """Return whether an offered shard is an executor's worker, which serves calls over a pipe."""
     return offer.options is not None and offer.options.piped
-
-
-def latest_start(offer: Offer, run_ns: Duration, trip_ns: Duration) -> Instant:
-    """Return the latest start with which a shard's result is expected before its job's deadline.
-
-    A delay that is a gap says nothing about the result's, so it is left out. An executor's worker
-    has no result, and may start at any time.
-    """
-    if is_piped(offer):
-        return offer.ends_at
-    return_ns = 0 if PLACEMENT.is_gap(trip_ns) else RESULT_TRIPS * trip_ns
-    return offer.ends_at - max(0, run_ns - offer.ran_ns) - return_ns
-
-
-def is_powered_too_late(offer: Offer, run_ns: Duration, begins: Instant, now: Instant) -> bool:
-    """Return whether a shard that must wait for power until `begins` would miss its deadline."""
-    return begins > max(now, offer.ends_at - run_ns)
 
 
 def with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:

@@ -44,8 +44,6 @@ from meshd.scheduler.jobs.holder.held_shard import (
     declared_size,
     expected_run_ns,
     is_piped,
-    is_powered_too_late,
-    latest_start,
     with_own_wheels,
 )
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
@@ -55,6 +53,12 @@ from meshd.scheduler.jobs.holder.renewals import RENEWAL_GAP_MIN_NS, Renewals
 from meshd.scheduler.jobs.holder.shard_holds import ShardHolds
 from meshd.scheduler.jobs.holder.shard_reports import ShardReports
 from meshd.scheduler.jobs.holder.stopped_runs import StoppedRuns
+from meshd.scheduler.jobs.holder.timeliness import (
+    OUTAGE_RETRY_NS,
+    latest_start,
+    powered_too_late,
+    untimely_decline,
+)
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS, earliest
 from meshd.scheduler.placement.constraints import advertised_by
@@ -63,7 +67,6 @@ from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
-from meshd.scheduler.power.forecast import UNFORESEEN_NS
 from meshd.scheduler.power.supply import PowerSupply
 from protocols.fixed_texts import describe_faulty_blob
 from protocols.job import (
@@ -89,7 +92,7 @@ from protocols.jobspec import has_grace_period
 from protocols.packet_labels import PacketLabel
 from protocols.platforms import image_for
 from protocols.record import Beacon, PowerForecast
-from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
+from protocols.types import Cid, Duration, Instant, JobId, NodeId
 
 SAVED_MAX = 2
 """Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
@@ -99,9 +102,6 @@ RELEASED_TRIPS = 4
 
 They are the report, the request for the output, the output, and the release.
 """
-
-OUTAGE_RETRY_NS = 5 * SECOND
-"""Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
 
 
 class ShardRunner:
@@ -242,14 +242,10 @@ class ShardRunner:
         if code := refusal or self._image_refusal(offer):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         run_ns = self.policy.run_ns(expected_ns)
-        if self._outages.obstacle(self._me, now, run_ns):
-            decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
+        meets_outage = bool(self._outages.obstacle(self._me, now, run_ns))
+        if decline := untimely_decline(offer, run_ns, self.supply, now, meets_outage=meets_outage):
             return [self._messenger.send(scheduler, decline, now)]
         task.starts_by = latest_start(offer, run_ns, trip_ns)
-        begins = self.supply.earliest(run_ns, now, declared.slots)
-        if begins is None or is_powered_too_late(offer, run_ns, begins, now):
-            late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
-            return [self._messenger.send(scheduler, late, now)]
         is_in_batch = expected_ns <= BATCH_NS and self._has_queued(offer.job)
         shard = self._hold(scheduler, with_own_wheels(offer, self._features), task, now)
         effects: list[Effect] = [*self._blobs.add(shard, self._me, is_in_batch=is_in_batch)]
@@ -573,6 +569,7 @@ class ShardRunner:
 
     def on_clock_jump(self, by_ns: Duration) -> None:
         """Move the deadlines and the starts of the held shards, since no time has passed."""
+        self.schedule.move_deadlines(by_ns)
         for lease, shard in self.held.items():
             shard.since += by_ns
             shard.offer = replace(shard.offer, ends_at=shard.offer.ends_at + by_ns)
@@ -717,17 +714,9 @@ class ShardRunner:
 
     def _give_back_late(self, leases: list[Lease], now: Instant) -> list[Effect]:
         """Decline the queued shards for which earlier runs have left no power in time."""
-        starts: dict[tuple[Duration, int], Instant | None] = {}
         effects: list[Effect] = []
-        for lease in leases:
-            offer = self.held[lease].offer
-            expected_ns = self.held[lease].run_ns
-            slots = offer.limits.slots
-            if (expected_ns, slots) not in starts:
-                starts[expected_ns, slots] = self.supply.earliest(expected_ns, now, slots)
-            begins = starts[expected_ns, slots]
-            if begins is not None and is_powered_too_late(offer, expected_ns, begins, now):
-                effects += self._hand_back(lease, self.supply.shortage, now, begins)
+        for lease, begins in powered_too_late(map(self.held.__getitem__, leases), self.supply, now):
+            effects += self._hand_back(lease, self.supply.shortage, now, begins)
         return effects
 
     def _affords(self, lease: Lease, now: Instant, unpowered: list[Lease]) -> bool:

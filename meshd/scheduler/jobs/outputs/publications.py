@@ -466,11 +466,10 @@ class Publications(DeadlineReporter):
             return False
         if not self.absences.availability(made.second, now).has_route:
             return self._second_holder(made.refusals, now) is not None
-        suspects = self._cluster.directory.suspects
-        if made.second not in suspects:
+        if not self.absences.is_suspected(made.second):
             return False
         other = self._second_holder(made.refusals, now)
-        return other is not None and other not in suspects
+        return other is not None and not self.absences.is_suspected(other)
 
     def _possible_holders(self, now: Instant) -> list[NodeId]:
         """Return the other nodes of this operator that are not lost and can keep a second copy."""
@@ -559,7 +558,7 @@ class Publications(DeadlineReporter):
                 idle = directory.members[node].presence.idle
                 is_idle = idle is not None and not idle.slots
                 is_across = is_in_orbit(node) != is_in_orbit(self._me)
-                is_doubtful = directory.is_sick(node) or node in directory.suspects
+                is_doubtful = directory.is_sick(node) or self.absences.is_suspected(node)
                 rank = (is_doubtful, node != partner, is_across, is_idle, node == sink)
                 ranks.append((*rank, availability.expected_at, node))
         return min(ranks)[-1] if ranks else None
