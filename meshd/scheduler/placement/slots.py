@@ -588,7 +588,7 @@ class SlotSchedule(Generic[Key]):
         if now + plan.at_ns <= self._late_from:
             return plan
         if len({task.starts_by + self._run_ns(task) for task in tasks}) == 1:
-            return plan if now <= self._late_from else None  # No order saves a single job.
+            return plan  # No order saves a single job, and its estimates may be too high.
         plan = self._plan(now, victims)
         for task in tasks:
             plan.place(task.size, self._run_ns(task))
