@@ -217,7 +217,7 @@ def test_a_run_that_fell_behind_fails_and_a_sweep_does_not_count_it(session: Any
 
 
 def test_a_sweep_runs_one_emulation_at_a_time() -> None:
-    assert vars(sweep_command._workers("emulator", None, "")) == vars(LocalWorkers(1))
+    assert vars(sweep_command.choose_workers("emulator", None, "")) == vars(LocalWorkers(1))
     with pytest.raises(ScenarioError, match="interactive"):
         trials_of(document_of(LINE + PROGRAM + "interactive = true\n"), (), "emulator", [1])
 

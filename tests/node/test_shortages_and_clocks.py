@@ -30,13 +30,14 @@ def problems(mesh, name):
 def test_a_starved_node_reports_it_and_costs_no_retry(resource, code):
     with mesh_of(("ab", "1ms")) as mesh:
         mesh.run_for(10)
-        job = mesh.submit("a", "a", shards=3, on=["b"], estimate_s=5, retries=0)
+        job = mesh.submit("a", "a", shards=3, on=["b"], estimate_s=5, deadline_s=3_600)
         mesh.run_for(2)
         mesh.do("starve", nodes="b", of=resource, lasting="10m")
         mesh.run_for(10)
         assert problems(mesh, "b") == [f"{code}-shortage"]
         mesh.run_for("12m")
         assert mesh.client("a").job(job)["status"] == "completed"
+        assert [shard["failures"] for shard in mesh.client("a").job(job)["shards"]] == [0, 0, 0]
         assert problems(mesh, "b") == []
 
 

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.network.forwarding.neighbours import Neighbours
 from meshd.routing.router import Router, Routing
 from protocols.forward import Packet, with_dead_links
-from protocols.types import Instant
+from protocols.types import Instant, NodeId
 
 
 def around_wrong_clock(
-    router: Router, neighbours: Neighbours, routing: Routing, now: Instant
+    me: NodeId,
+    router: Router,
+    cluster: Cluster,
+    neighbours: Neighbours,
+    routing: Routing,
+    now: Instant,
 ) -> Packet | None:
     """Return the packet with its next link marked dead, if that avoids a doubtful relay.
 
@@ -18,11 +24,11 @@ def around_wrong_clock(
     other route is open at present.
     """
     packet = routing.packet
-    wrong = router.cluster.clocks.errors
+    wrong = cluster.clocks.errors
     hop = routing.hop
     if hop is None or hop.node not in wrong or hop.node == packet.destination or routing.effects:
         return None
-    detour = with_dead_links(packet, [(router.directory.me, hop.node)])
+    detour = with_dead_links(packet, [(me, hop.node)])
     other = router.next_hop(packet.destination, now, detour.dead, len(packet.payload))
     if other is None or other.node in wrong or PROMPT.is_gap(other.arrive - hop.arrive):
         return None

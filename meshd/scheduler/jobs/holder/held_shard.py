@@ -22,7 +22,7 @@ from protocols.job import (
     Offer,
     inputs_digest,
 )
-from protocols.platforms import best_platform, platform_in
+from protocols.platforms import best_platform, image_for, platform_in
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 Lease = tuple[JobId, int, int]
@@ -312,6 +312,12 @@ def declared_size(offer: Offer) -> Size:
 def is_piped(offer: Offer) -> bool:
     """Return whether an offered shard is an executor's worker, which serves calls over a pipe."""
     return offer.options is not None and offer.options.piped
+
+
+def image_refusal(offer: Offer, features: Callable[[], Sequence[str]]) -> str:
+    """Return the code with which to decline an image that this node cannot run, or ""."""
+    image = offer.options and offer.options.image
+    return "kind-not-allowed" if image and not image_for(image, features()) else ""
 
 
 def with_own_wheels(offer: Offer, features: Callable[[], Sequence[str]]) -> Offer:

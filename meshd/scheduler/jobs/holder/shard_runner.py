@@ -43,6 +43,7 @@ from meshd.scheduler.jobs.holder.held_shard import (
     adoption_for,
     declared_size,
     expected_run_ns,
+    image_refusal,
     is_piped,
     with_own_wheels,
 )
@@ -90,7 +91,6 @@ from protocols.job import (
 )
 from protocols.jobspec import has_grace_period
 from protocols.packet_labels import PacketLabel
-from protocols.platforms import image_for
 from protocols.record import Beacon, PowerForecast
 from protocols.types import Cid, Duration, Instant, JobId, NodeId
 
@@ -239,7 +239,7 @@ class ShardRunner:
         task = SlotTask(scheduler, offer.priority, expected_ns, now, size=size, user=offer.user)
         task.is_turn = bool(offer.is_turn)
         refusal, displaced = self.admission.decide(scheduler, offer.kind, declared, task)
-        if code := refusal or self._image_refusal(offer):
+        if code := refusal or image_refusal(offer, self._features):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         run_ns = self.policy.run_ns(expected_ns)
         meets_outage = bool(self._outages.obstacle(self._me, now, run_ns))
@@ -295,11 +295,6 @@ class ShardRunner:
         self._job_deadlines.set(shard.lease, offer.ends_at)
         self.renewals.on_held(shard, now)
         return shard
-
-    def _image_refusal(self, offer: Offer) -> str:
-        """Return the code with which to decline an image that this node cannot run, or ""."""
-        image = offer.options and offer.options.image
-        return "kind-not-allowed" if image and not image_for(image, self._features()) else ""
 
     def on_inputs(self, scheduler: NodeId, ready: InputsReady, now: Instant) -> list[Effect]:
         """Give a waiting pipeline shard its inputs, or update the time when they are expected."""
