@@ -37,7 +37,8 @@ def test_a_starved_node_reports_it_and_costs_no_retry(resource, code):
         assert problems(mesh, "b") == [f"{code}-shortage"]
         mesh.run_for("12m")
         assert mesh.client("a").job(job)["status"] == "completed"
-        assert [shard["failures"] for shard in mesh.client("a").job(job)["shards"]] == [0, 0, 0]
+        shards = mesh.client("a").job(job)["shard_list"]
+        assert [(shard["failures"], shard["replaced"] > 0) for shard in shards] == [(0, True)] * 3
         assert problems(mesh, "b") == []
 
 
