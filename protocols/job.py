@@ -60,7 +60,7 @@ DISPLACED = "displaced"
 """The code with which a full node hands back a queued shard to make room for a more urgent one."""
 
 PREEMPTED = "preempted"
-"""The code with which a node hands back a running shard, whose checkpoint the coordinator has."""
+"""The code with which a node hands back a running shard that has a checkpoint or is late."""
 
 STILL_FETCHING = "still-fetching"
 """The code with which a sink answers a repeated announcement of a result that is on its way."""

@@ -13,7 +13,7 @@ from protocols.errors import MeshError
 
 REASSIGNMENTS = {
     "displaced": "gave its place in a queue to more urgent work",
-    "preempted": "was stopped for more urgent work, and will resume from its checkpoint",
+    "preempted": "was stopped for more urgent work, and will resume from any checkpoint",
     "outage": "lost its place to a planned outage of its node",
 }
 """Plain words for the codes with which a shard makes way for another, or for an outage."""

@@ -37,6 +37,11 @@ def test_one_slot_serves_four_jobs_of_five_at_a_load_of_five_quarters():
     assert on_time_in_mesh(star(1), "g", requests, 30) >= 48
 
 
+def test_late_runs_in_idle_slots_do_not_make_the_next_jobs_late():
+    requests = [Request(4 * number, 10) for number in range(60)]
+    assert on_time_in_mesh(star(1, slots=2), "g", requests, 12) >= 40
+
+
 def test_bursts_are_served_nearly_as_by_an_ideal_queue():
     requests = bursty_requests(300)
     ideal = on_time_in_queue(requests, 6, 10, skips=True)

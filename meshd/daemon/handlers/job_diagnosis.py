@@ -14,7 +14,7 @@ from protocols.job import DISPLACED, PREEMPTED, Input
 
 _HAND_BACKS = {
     DISPLACED: "gave its place in the queue of {} to more urgent work",
-    PREEMPTED: "was stopped on {} for more urgent work, and keeps its checkpoint",
+    PREEMPTED: "was stopped on {} for more urgent work, and keeps any checkpoint",
     OUTAGE: "lost its place on {} to a planned outage",
 }
 """The words for each code with which a shard that has done nothing wrong loses its node."""

@@ -100,6 +100,8 @@ class SlotTask:
     """Time from which newly accepted pipeline stages cannot block it, or None if none has yet."""
     is_turn: bool = False
     """Whether the task is a turn of a service, for which callers wait."""
+    deadline: Instant = NEVER
+    """The deadline of the task's job, as it was offered. It tells that job from others."""
     starts_by: Instant = NEVER
     """The latest start with which the task is expected to meet its deadline. Later, it is late."""
 
@@ -132,7 +134,7 @@ class SlotSchedule(Generic[Key]):
 
     If that order would miss a deadline, the order of `worth_serving` replaces age. A late task,
     which can no longer meet its deadline, starts only if no other of its priority is ready. It may
-    use an idle slot, since its estimate can be too high.
+    use an idle slot, since its estimate can be too high, until another task needs that.
 
     If the first task does not fit, it reserves its room, and others start only if they do not delay
     it. This is EASY backfilling.
@@ -458,6 +460,28 @@ class SlotSchedule(Generic[Key]):
                 left = [other for other in left if other not in lower]
         return victims
 
+    def late_victim(self, now: Instant) -> Key | None:
+        """Return a task that has started late, and keeps another job's from being in time.
+
+        Call this after `start`. A turn or a stage of a pipeline is never chosen.
+        """
+        late = [
+            (key, task) for key, task in self._running.items() if task.begun_at > task.starts_by
+        ]
+        if not late or self.stopping:
+            return None
+        ready = [key for key, task in self._waiting.items() if task.ready and now <= task.starts_by]
+        served = set(self._worth_serving(ready, now))
+        given_up = [self._waiting[key] for key in ready if key not in served]
+        for key, run in reversed(late):
+            if not run.is_turn and run.begins_at is None:
+                for task in given_up:
+                    needs_room = not task.size.fits_in(self.room)
+                    fits = needs_room and task.size.fits_in(self.room.plus(run.size))
+                    if fits and task.priority >= run.priority and task.deadline != run.deadline:
+                        return key
+        return None
+
     # --- when slots are free --------------------------------------------------------------------
 
     def hold(
@@ -587,7 +611,7 @@ class SlotSchedule(Generic[Key]):
         plan.place_all([(task.size, int(task.work_ns / speed)) for task in tasks])
         if now + plan.at_ns <= self._late_from:
             return plan
-        if len({task.starts_by + self._run_ns(task) for task in tasks}) == 1:
+        if len({task.deadline for task in tasks}) == 1:
             return plan  # No order saves a single job, and its estimates may be too high.
         plan = self._plan(now, victims)
         for task in tasks:

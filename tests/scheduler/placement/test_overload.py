@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import accumulate, combinations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,8 +17,9 @@ T0 = 1_000 * SECOND
 
 
 def task(run_s, deadline_s, tenant="a", priority=5):
-    starts_by = T0 + (deadline_s - run_s) * SECOND
-    return SlotTask(tenant, priority, run_s * SECOND, ready=True, starts_by=starts_by)
+    deadline = T0 + deadline_s * SECOND
+    times = {"deadline": deadline, "starts_by": deadline - run_s * SECOND}
+    return SlotTask(tenant, priority, run_s * SECOND, ready=True, **times)
 
 
 def order_of(tasks):
@@ -79,3 +81,23 @@ def test_a_bid_does_not_count_the_tasks_that_are_given_up():
         schedule.add(name, each)
     assert list(schedule.start(T0)) == ["a"]
     assert schedule.free_ns(T0) == [10 * SECOND]
+
+
+@pytest.mark.parametrize(
+    ("running", "waiting", "victim"),
+    [
+        (task(10, 8), task(5, 7), "running"),
+        (task(10, 8), task(5, 60), None),
+        (task(10, 8), task(5, 4), None),
+        (task(10, 8), task(5, 8), None),
+        (task(10, 8), task(5, 7, priority=2), None),
+        (task(10, 12), task(5, 7), None),
+    ],
+    ids=["needed", "can wait", "late too", "same job", "lower priority", "began in time"],
+)
+def test_a_late_run_yields_only_to_a_task_that_it_would_make_late(running, waiting, victim):
+    schedule = SlotSchedule(1)
+    schedule.add("running", running)
+    assert list(schedule.start(T0)) == ["running"]
+    schedule.add("waiting", waiting)
+    assert schedule.late_victim(T0) == victim

@@ -1,7 +1,7 @@
 """Preemption, in which a running shard with a checkpoint makes way for a more urgent one.
 
 The shard is handed back to its coordinator, which places it again from its checkpoint. A shard is
-preempted only after `CheckpointStored`.
+preempted only after `CheckpointStored`, unless it has started too late to meet its deadline.
 """
 
 from __future__ import annotations
@@ -41,7 +41,11 @@ class Preemption:
 
     def victims(self, now: Instant) -> list[Lease]:
         """Return the shards to preempt for the ready shards that would then have room and power."""
-        losses = self.losses(now) if self._schedule.waiting else {}
+        if not self._schedule.waiting:
+            return []
+        if late := self._schedule.late_victim(now):
+            return [late]
+        losses = self.losses(now)
         if not losses:
             return []
 
