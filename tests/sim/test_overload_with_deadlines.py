@@ -116,3 +116,11 @@ def test_the_mean_wait_with_distant_deadlines_is_that_of_erlangs_formula():
         times_s = [(mesh.job(job).steps[-1].at - mesh.job(job).steps[0].at) / 1e9 for job in jobs]
     wait_s = fmean(times_s) - fmean(run_s for _, run_s in requests)
     assert wait_s == pytest.approx(central_wait_s(requests, 4), rel=0.1)
+
+
+def test_near_deadlines_need_at_most_one_slot_more_than_in_an_ideal_queue():
+    requests = poisson_requests(200, rate=1, mean_s=4)
+    wanted = 0.95 * len(requests)
+    ideal = next(n for n in range(1, 20) if on_time_in_queue(requests, n, 15, skips=True) >= wanted)
+    assert on_time_in_mesh(star(ideal + 1), "g", requests, 15) >= wanted
+    assert on_time_in_mesh(star(ideal - 2), "g", requests, 15) < wanted

@@ -100,8 +100,7 @@ class SlotTask:
     """Time from which newly accepted pipeline stages cannot block it, or None if none has yet."""
     is_turn: bool = False
     """Whether the task is a turn of a service, for which callers wait."""
-    deadline: Instant = NEVER
-    """The deadline of the task's job, as it was offered. It tells that job from others."""
+    job: str = ""
     starts_by: Instant = NEVER
     """The latest start with which the task is expected to meet its deadline. Later, it is late."""
 
@@ -478,7 +477,7 @@ class SlotSchedule(Generic[Key]):
                 for task in given_up:
                     needs_room = not task.size.fits_in(self.room)
                     fits = needs_room and task.size.fits_in(self.room.plus(run.size))
-                    if fits and task.priority >= run.priority and task.deadline != run.deadline:
+                    if fits and task.priority >= run.priority and task.job != run.job:
                         return key
         return None
 
@@ -611,7 +610,7 @@ class SlotSchedule(Generic[Key]):
         plan.place_all([(task.size, int(task.work_ns / speed)) for task in tasks])
         if now + plan.at_ns <= self._late_from:
             return plan
-        if len({task.deadline for task in tasks}) == 1:
+        if len({task.job for task in tasks}) == 1:
             return plan  # No order saves a single job, and its estimates may be too high.
         plan = self._plan(now, victims)
         for task in tasks:

@@ -17,9 +17,9 @@ T0 = 1_000 * SECOND
 
 
 def task(run_s, deadline_s, tenant="a", priority=5):
-    deadline = T0 + deadline_s * SECOND
-    times = {"deadline": deadline, "starts_by": deadline - run_s * SECOND}
-    return SlotTask(tenant, priority, run_s * SECOND, ready=True, **times)
+    """Return a ready task. Those with the same deadline belong to one job."""
+    terms = {"job": str(deadline_s), "starts_by": T0 + (deadline_s - run_s) * SECOND}
+    return SlotTask(tenant, priority, run_s * SECOND, ready=True, **terms)
 
 
 def order_of(tasks):

@@ -245,7 +245,7 @@ class ShardRunner:
         meets_outage = bool(self._outages.obstacle(self._me, now, run_ns))
         if decline := untimely_decline(offer, run_ns, self.supply, now, meets_outage=meets_outage):
             return [self._messenger.send(scheduler, decline, now)]
-        task.deadline = offer.ends_at
+        task.job = offer.job
         task.starts_by = latest_start(offer, run_ns, trip_ns)
         is_in_batch = expected_ns <= BATCH_NS and self._has_queued(offer.job)
         shard = self._hold(scheduler, with_own_wheels(offer, self._features), task, now)
