@@ -83,15 +83,16 @@ def test_a_shard_that_can_never_fit_fails_with_the_cause(tmp_path):
 
 
 def test_a_shard_waits_for_the_memory_of_another_program_and_spares_a_resident_one(tmp_path):
-    with limited_daemon(tmp_path, "memory", 320 << 20) as (mesh, group):
+    """The daemon's own memory predates its group, and hides as much of the other program's."""
+    with limited_daemon(tmp_path, "memory", 1_200 << 20) as (mesh, group):
         mesh.start_resident("camera", ["sh", "-c", "echo up; sleep 600"], on=["v"])
         until(lambda: mesh.resident("camera")["nodes"][0]["state"] == "proving")
-        with group.hog(100 << 20):
-            job = mesh.submit(counting_ships(220))
+        with group.hog(800 << 20):
+            job = mesh.submit(counting_ships(500))
             until(lambda: mesh.job(job)["shard_list"][0]["epoch"] >= 2)
         assert ended(mesh, job)["status"] == "completed"
         assert mesh.result(job) == [b"10\n"]
-        assert mesh.resident("camera")["nodes"][0]["log"] == "up\n"
+        assert mesh.resident("camera")["nodes"][0]["restarts"] == 0
 
 
 def test_an_update_that_leaks_processes_is_rolled_back(tmp_path):

@@ -51,7 +51,7 @@ def test_the_window_grows_only_with_runs_that_end_or_on_an_idle_node():
     window.on_run_ended(RELIEF_NS)
     assert (window.size, window.code) == (3, MEMORY_SHORTAGE)
     assert window.wake(2 * RELIEF_NS, is_idle=True)
-    assert (window.size, window.code, window.next_deadline()) == (4, "", None)
+    assert (window.size, window.code, window.review_at) == (4, "", None)
 
 
 @pytest.mark.parametrize(

@@ -76,6 +76,7 @@ from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.holder.stealing import WorkStealing
+from meshd.scheduler.jobs.holder.timeliness import NEAR_DEADLINE_NS
 from meshd.scheduler.jobs.identity import (
     JOB_EXISTS,
     identity_of,
@@ -737,7 +738,9 @@ class Scheduler:
             case Probe():
                 return self.runner.on_probe(source, message, now, behind_ns)
             case Offer():
-                return self.runner.on_offer(source, message, now, self.loads.trip_ns(source, now))
+                is_near = message.ends_at < now + NEAR_DEADLINE_NS
+                trip_ns = self.loads.trip_ns(source, now) if is_near else 0
+                return self.runner.on_offer(source, message, now, trip_ns)
         handler = self._handlers.get(type(message), self.coordinator.on_message)
         return handler(source, message, now)
 

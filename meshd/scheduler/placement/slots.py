@@ -160,6 +160,10 @@ class SlotSchedule(Generic[Key]):
         """The tasks that have been removed but still occupy their room, by the caller's names."""
         self._late_from = NEVER
         """A time until which no waiting task is late."""
+        self._only_job: str | None = None
+        """The job of all tasks since the queue was last empty, or None if there were several."""
+        self.has_late_run = False
+        """Whether `late_victim` may find a task that has started late."""
         self._began_turn = False
         """Whether the task that has started last is a turn."""
         self.changes = 0
@@ -195,8 +199,14 @@ class SlotSchedule(Generic[Key]):
     def add(self, key: Key, task: SlotTask) -> None:
         """Queue an accepted task, which replaces one of its tenant's slot reservations if any."""
         self._admit(task.tenant, task.user)
+        if not self._waiting:
+            self._only_job = task.job
+            self._late_from = NEVER
+        elif task.job != self._only_job:
+            self._only_job = None
+        if task.starts_by < self._late_from:
+            self._late_from = task.starts_by
         self._waiting[key] = task
-        self._late_from = min(self._late_from, task.starts_by)
         self.changes += 1
         held = next((hold for hold in self._holds if hold[0] == task.tenant), None)
         if held is not None:
@@ -248,7 +258,6 @@ class SlotSchedule(Generic[Key]):
             self.room = self.room.plus(task.size)
         self._waiting.pop(key, None)
         if not self._waiting:
-            self._late_from = NEVER
             self._turns.clear()
             self._user_turns.clear()
 
@@ -283,11 +292,11 @@ class SlotSchedule(Generic[Key]):
         if not self.room.slots:
             return
         ready = [key for key, task in self._waiting.items() if task.ready]
-        if len(ready) > 1 and self._plan_by_age(ready, now) is None:
+        if self._only_job is None and len(ready) > 1 and self._plan_by_age(ready, now) is None:
             ready = list(dict.fromkeys([*self._worth_serving(ready, now), *ready]))
         head = None
         while ready and self.room.slots:
-            key = ready[0] if len(ready) == 1 else self._next(self._in_time(ready, now))
+            key = ready[0] if len(ready) == 1 else self._next(ready, now)
             ready.remove(key)
             task = self._waiting[key]
             if not task.size.fits_in(self.room):
@@ -304,6 +313,7 @@ class SlotSchedule(Generic[Key]):
     def _begin(self, key: Key, now: Instant) -> None:
         task = self._running[key] = self._waiting.pop(key)
         task.begun_at = now
+        self.has_late_run |= now > task.starts_by
         self._began_turn = task.is_turn
         self.room = self.room.minus(task.size)
         self.changes += 1
@@ -341,15 +351,15 @@ class SlotSchedule(Generic[Key]):
 
     def _in_time(self, ready: list[Key], now: Instant) -> list[Key]:
         """Return the ready tasks without the late ones, unless all of their priority are late."""
-        if now <= self._late_from:
-            return ready
         tasks = {key: self._waiting[key] for key in ready}
         timely = {task.priority for task in tasks.values() if now <= task.starts_by}
         return [
             k for k, task in tasks.items() if now <= task.starts_by or task.priority not in timely
         ]
 
-    def _next(self, ready: list[Key]) -> Key:
+    def _next(self, ready: list[Key], now: Instant) -> Key:
+        if now > self._late_from:
+            ready = self._in_time(ready, now)
         first = self._waiting[ready[0]]
         for task in self._waiting.values():
             if (
@@ -467,6 +477,7 @@ class SlotSchedule(Generic[Key]):
         late = [
             (key, task) for key, task in self._running.items() if task.begun_at > task.starts_by
         ]
+        self.has_late_run = bool(late)
         if not late or self.stopping:
             return None
         ready = [key for key, task in self._waiting.items() if task.ready and now <= task.starts_by]
@@ -608,10 +619,9 @@ class SlotSchedule(Generic[Key]):
         speed = self.speed
         plan = self._plan(now, victims)
         plan.place_all([(task.size, int(task.work_ns / speed)) for task in tasks])
-        if now + plan.at_ns <= self._late_from:
+        # No order saves a single job, and its estimates may be too high.
+        if self._only_job is not None or now + plan.at_ns <= self._late_from:
             return plan
-        if len({task.job for task in tasks}) == 1:
-            return plan  # No order saves a single job, and its estimates may be too high.
         plan = self._plan(now, victims)
         for task in tasks:
             plan.place(task.size, self._run_ns(task))

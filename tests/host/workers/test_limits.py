@@ -92,7 +92,7 @@ command.SAMPLE_S = 600
 process = subprocess.Popen([sys.executable, "-ISc", "b'x' * (200 << 20)"], preexec_fn=int)
 capture = SimpleNamespace(pipes=[], drain=int)
 shard = SimpleNamespace(memory_bytes=150 << 20)
-watches = (None, command.MemoryWatch(shard.memory_bytes))
+watches = (None, command.MemoryWatch(shard.memory_bytes), None)
 command._supervise(process, capture, shard, watches, None, command.Control(print))
 """
 """A worker that takes no sample of a command, which needs more memory than its limit."""

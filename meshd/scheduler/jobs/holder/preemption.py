@@ -43,7 +43,7 @@ class Preemption:
         """Return the shards to preempt for the ready shards that would then have room and power."""
         if not self._schedule.waiting:
             return []
-        if late := self._schedule.late_victim(now):
+        if self._schedule.has_late_run and (late := self._schedule.late_victim(now)):
             return [late]
         losses = self.losses(now)
         if not losses:

@@ -30,7 +30,8 @@ class RunWindow:
         self._closures = 0
         """Number of times in a row that the window has closed."""
         self._relief_at: Instant = 0
-        self._review_at: Instant | None = None
+        self.review_at: Instant | None = None
+        """The time at which to call `wake`, or None."""
 
     @property
     def is_closed(self) -> bool:
@@ -43,16 +44,13 @@ class RunWindow:
         """
         return self.code if held >= 2 * self.size else ""
 
-    def next_deadline(self) -> Instant | None:
-        return self._review_at
-
     def on_shortage(self, code: str, survivors: int, now: Instant) -> None:
         """Shrink the window to the number of shards that still run."""
         self.code = code
         self.size = min(self.size, survivors)
-        self._relief_at = self._review_at = now + RELIEF_NS
+        self._relief_at = self.review_at = now + RELIEF_NS
         if not self.size:
-            self._review_at = now + CLOSED_BACKOFF.delay_ns(self._closures)
+            self.review_at = now + CLOSED_BACKOFF.delay_ns(self._closures)
             self._closures += 1
 
     def on_run_ended(self, now: Instant) -> None:
@@ -60,15 +58,15 @@ class RunWindow:
         self._closures = 0
         if now >= self._relief_at:
             self.size += 1
-            self._review_at = now + RELIEF_NS
+            self.review_at = now + RELIEF_NS
             if self.size >= self._slots:
                 self._forget()
 
     def wake(self, now: Instant, *, is_idle: bool) -> bool:
         """Open a closed window for one shard, or an idle node's for all. Return whether it did."""
-        if self._review_at is None or now < self._review_at:
+        if self.review_at is None or now < self.review_at:
             return False
-        self._review_at = now + RELIEF_NS
+        self.review_at = now + RELIEF_NS
         if self.is_closed:
             self.size = 1
         elif is_idle:
@@ -81,7 +79,7 @@ class RunWindow:
         self.code = ""
         self.size = self._slots
         self._closures = 0
-        self._review_at = None
+        self.review_at = None
 
     def problems(self) -> ProblemsFound:
         """Return the signal that tells the node's health reports of the present state."""

@@ -185,7 +185,7 @@ class ShardRunner:
             self._reports.accept_at,
             self.schedule.look_at,
             self.beside.review_at,
-            self._window.next_deadline(),
+            self._window.review_at,
             self.supply.next_deadline(),
         )
 
@@ -673,7 +673,7 @@ class ShardRunner:
         unpowered: list[Lease] = []
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
             effects += self._run(self.held[lease], now)
-        returned = self._give_back_late(unpowered, now) or self._preempt(now)
+        returned = (unpowered and self._give_back_late(unpowered, now)) or self._preempt(now)
         return [*effects, *returned, *self._start(now)] if returned else effects
 
     def queued_behind(self, run: str) -> Iterator[RunShard]:
@@ -720,7 +720,7 @@ class ShardRunner:
         shard = self.held[lease]
         if shard.run in self._runs or shard.run in self.schedule.stopping:
             return False  # Workers could not tell the two runs apart.
-        if len(self.schedule.view()[0]) >= self._window.size:
+        if self._window.code and len(self.schedule.view()[0]) >= self._window.size:
             return False
         speed = self.supply.begin(shard.run, shard.run_ns, now, shard.offer.limits.slots)
         shard.speed = speed or shard.speed

@@ -15,6 +15,9 @@ from protocols.types import SECOND, Duration, Instant
 RESULT_TRIPS = 3
 """Number of one-way trips until a result is at its sink: the report, a request and the output."""
 
+NEAR_DEADLINE_NS = 300 * SECOND
+"""Time to a deadline below which the trips of a result matter, and are worth looking up."""
+
 OUTAGE_RETRY_NS = 5 * SECOND
 """Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
 
