@@ -7,10 +7,14 @@ import math
 import pytest
 
 from meshd.client import Job, Placement
+from meshd.core import ClockMeasured
 from meshd.core.shortage import MEMORY_SHORTAGE, MemoryUse, exceeds_node
+from meshd.network.forwarding.clock_offsets import LinkClocks
 from meshd.scheduler.jobs.holder.run_window import RELIEF_NS, RunWindow
+from protocols.link import Heartbeat
 from protocols.types import SECOND
 from sim import Simulation
+from tests.sim.sample_worlds import cabled
 
 
 def mesh_of(*links, **keys):
@@ -125,3 +129,15 @@ def test_a_turn_waits_for_one_shard_and_not_for_the_queue(host, shards):
         asked_s = mesh.now_s
         a.ask_service("count", "second")
         assert mesh.now_s - asked_s < 7
+
+
+def test_the_end_of_a_clock_error_is_signalled_even_if_the_offset_is_unchanged():
+    """A stale hello can record an error, which membership must not keep after a round trip."""
+    world = cabled("ab")
+    world.run_for(SECOND)
+    cluster = world.host("a").running.membership._cluster
+    peer = world.host("b").running.membership._me
+    now = world.now
+    cluster.clocks.on_measured(peer, -3_600 * SECOND, now)
+    _, effects = LinkClocks(cluster).measure(1, peer, Heartbeat(now, answers=now), now)
+    assert effects == [ClockMeasured(peer, 0)]

@@ -69,10 +69,12 @@ class LinkClocks:
         elif not least_ns <= known.ahead_ns <= most_ns:
             known.ahead_ns = (least_ns + most_ns) // 2
         self._cluster.clocks.learn(node, known.ahead_ns)
+        was_wrong = node in self._cluster.clocks.errors
         if now - reply.answers <= CORRECTION_MAX_NS:  # A longer round trip may span a step.
             self._compare(node, known.ahead_ns, now)
         ahead_ns = correction_ns(known.ahead_ns)
         is_news = ahead_ns != self._cluster.outages.ahead_ns(node)
+        is_news |= was_wrong != (node in self._cluster.clocks.errors)
         return known.ahead_ns, [ClockMeasured(node, ahead_ns)] if is_news else []
 
     def on_hello(self, node: NodeId, hello: Hello, now: Instant) -> list[Effect]:
