@@ -16,7 +16,6 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.completion import complete_blob, complete_node
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
@@ -31,6 +30,7 @@ from meshd.cli.output import (
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client
 from meshd.client.download import BlobDownload, parts_of
+from meshd.client.options.completion import complete_blob, complete_node
 from meshd.client.upload import ASKED_FIRST_BYTES, upload, upload_unhashed
 from meshd.host.adapters.allocator import reuse_freed_memory
 from meshd.host.adapters.disk_space import blob_too_large

@@ -10,7 +10,6 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     Columns,
     Home,
@@ -24,6 +23,7 @@ from meshd.cli.output import (
     seconds_between,
 )
 from meshd.client.connection import Client
+from meshd.client.options.completion import complete_node
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 from protocols.errors import MeshError
 

@@ -9,7 +9,6 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.blob import content_of
-from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     Home,
     Json,
@@ -20,6 +19,7 @@ from meshd.cli.output import (
     seconds_between,
 )
 from meshd.client.connection import Client
+from meshd.client.options.completion import complete_node
 from meshd.client.published import list_files, publish_file, remove_files
 from meshd.host.adapters.terminal import (
     print_json,

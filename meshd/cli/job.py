@@ -21,7 +21,6 @@ import typer
 
 from meshd.base.names import some_names
 from meshd.base.units import parse_seconds
-from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.job_failures import with_failed_shard
 from meshd.cli.job_ls import describe_status
 from meshd.cli.job_reuse import advise_rerun, describe_reuse, may_reuse
@@ -59,6 +58,7 @@ from meshd.cli.output import (
 )
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
+from meshd.client.options.completion import complete_job, complete_node
 from meshd.client.published import held_file_finder
 from meshd.client.sent_files import request_retry
 from meshd.client.upload import STRICT_TIMEOUT_S, submit_job

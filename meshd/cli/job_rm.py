@@ -6,9 +6,9 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.completion import complete_job
 from meshd.cli.output import Home, Json, format_bytes, format_count
 from meshd.client.connection import Client, job_path
+from meshd.client.options.completion import complete_job
 from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.errors import InputError
 

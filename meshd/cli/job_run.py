@@ -14,7 +14,6 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.intake.documents import ParsedDocument
-from meshd.cli.completion import complete_node
 from meshd.cli.job import (
     Strict,
     StrictTimeout,
@@ -26,22 +25,22 @@ from meshd.cli.job import (
 )
 from meshd.cli.job_failures import RetryFilter, with_failed_shard
 from meshd.cli.job_log_lines import whole_lines
-from meshd.cli.job_options import (
-    Command,
-    ContainerOptions,
-    JobOptions,
-    ShardOptions,
-    Texts,
-    naming_options,
-    program_keys,
-    with_option_groups,
-)
+from meshd.cli.job_options import JobOptions, with_option_groups
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_reuse import describe_reuse
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.job_words import followed_log
 from meshd.cli.output import Home, Json, format_count, print_chunks, print_result
 from meshd.client.connection import Client, job_path
+from meshd.client.options.completion import complete_node
+from meshd.client.options.program import (
+    Command,
+    ContainerOptions,
+    ShardOptions,
+    Texts,
+    naming_options,
+    program_keys,
+)
 from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.host.jobfiles.build import BuiltJob, build

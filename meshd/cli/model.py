@@ -6,7 +6,6 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.completion import complete_model
 from meshd.cli.output import (
     Columns,
     Home,
@@ -18,6 +17,7 @@ from meshd.cli.output import (
     print_table,
 )
 from meshd.client.connection import Client, served_path
+from meshd.client.options.completion import complete_model
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 
 HANDOVERS_SHOWN = 10

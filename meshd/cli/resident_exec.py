@@ -8,22 +8,15 @@ from typing import Annotated
 import typer
 
 from meshd.base.units import parse_mebibytes, parse_seconds
-from meshd.cli.completion import complete_node
 from meshd.cli.job import Submission, send_job
-from meshd.cli.job_options import (
-    Command,
-    Deadline,
-    Detach,
-    Files,
-    OutputSize,
-    naming_options,
-    program_keys,
-)
+from meshd.cli.job_options import Deadline, Detach
 from meshd.cli.job_run import follow_job
 from meshd.cli.job_stdin import is_stdin_redirected, spooled_stdin
 from meshd.cli.output import Home, Json
 from meshd.cli.resident import Name
 from meshd.client.connection import Client
+from meshd.client.options.completion import complete_node
+from meshd.client.options.program import Command, Files, OutputSize, naming_options, program_keys
 from meshd.client.resident_exec import build_exec
 from meshd.host.adapters.terminal import working
 from meshd.host.jobfiles.content import Content

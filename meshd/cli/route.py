@@ -15,7 +15,6 @@ import typer
 from meshd.base.intake.places import split_places
 from meshd.base.names import some_names
 from meshd.base.units import format_rate
-from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     NO_ROUTE,
     BookingFiles,
@@ -36,6 +35,7 @@ from meshd.cli.output import (
 )
 from meshd.cli.route_csv import as_csv
 from meshd.client.connection import Client
+from meshd.client.options.completion import complete_node
 from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
 from protocols.errors import InputError
 

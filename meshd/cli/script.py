@@ -13,15 +13,11 @@ import typer
 from meshd.base.python_version import python_version
 from meshd.cli import job_run
 from meshd.cli.job import Submission
-from meshd.cli.job_options import (
-    JobOptions,
-    ShardOptions,
-    Texts,
-    with_option_groups,
-)
+from meshd.cli.job_options import JobOptions, with_option_groups
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
 from meshd.client.executor_options import MEMORY_MB, with_python_memory
+from meshd.client.options.program import ShardOptions, Texts
 from meshd.client.requirements import add_requirements, eligible_nodes
 from meshd.host.adapters.terminal import print_warning
 from meshd.host.dependencies.script_header import ScriptHeader, parse_header

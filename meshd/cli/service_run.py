@@ -16,7 +16,13 @@ from meshd.base.service_arguments import parse_interval
 from meshd.base.units import parse_seconds
 from meshd.cli.blob import content_of
 from meshd.cli.job import build_job
-from meshd.cli.job_options import (
+from meshd.cli.job_options import with_option_groups
+from meshd.cli.output import Home, Json, print_outcome
+from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
+from meshd.cli.serve import EVERYWHERE
+from meshd.cli.services import Address, print_warnings
+from meshd.client.connection import Client
+from meshd.client.options.program import (
     PROGRAM_OPTION_OF_KEY,
     Command,
     ContainerOptions,
@@ -25,14 +31,8 @@ from meshd.cli.job_options import (
     Texts,
     naming_options,
     program_keys,
-    with_option_groups,
     with_option_names,
 )
-from meshd.cli.output import Home, Json, print_outcome
-from meshd.cli.region import PLACE_HELP, Heading, Radius, Speed
-from meshd.cli.serve import EVERYWHERE
-from meshd.cli.services import Address, print_warnings
-from meshd.client.connection import Client
 from meshd.client.services import request_service, request_update, upload_turn
 from meshd.host.adapters.region_files import read_outline
 from meshd.host.adapters.terminal import print_warning, working

@@ -12,7 +12,6 @@ from typing import Annotated, Any
 import typer
 
 from meshd.base.units import parse_seconds
-from meshd.cli.completion import complete_service
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
@@ -30,6 +29,7 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client
 from meshd.client.mesh import Mesh
+from meshd.client.options.completion import complete_service
 from meshd.client.services import answer_chunks, request_answer, request_state, service_path
 from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import (

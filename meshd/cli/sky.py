@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from meshd.base.intake.places import split_places
-from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     BookingFiles,
     Catalog,
@@ -28,6 +27,7 @@ from meshd.cli.output import (
 )
 from meshd.cli.passes import show_passes
 from meshd.client.connection import Client
+from meshd.client.options.completion import complete_node
 from meshd.host.adapters.terminal import print_json, print_status
 from protocols.errors import InputError
 

@@ -9,16 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.cli.completion import complete_node
-from meshd.cli.job_options import (
-    OPTION_OF_KEY,
-    Command,
-    ContainerOptions,
-    ShardOptions,
-    naming_options,
-    program_keys,
-    with_option_groups,
-)
+from meshd.cli.job_options import with_option_groups
 from meshd.cli.job_run import warn_of_time_limit
 from meshd.cli.output import (
     Columns,
@@ -35,6 +26,15 @@ from meshd.cli.output import (
 )
 from meshd.cli.problems import describe_problem
 from meshd.client.connection import Client
+from meshd.client.options.completion import complete_node
+from meshd.client.options.program import (
+    OPTION_OF_KEY,
+    Command,
+    ContainerOptions,
+    ShardOptions,
+    naming_options,
+    program_keys,
+)
 from meshd.client.standing import (
     ABSENCES,
     build_standing,

@@ -13,8 +13,8 @@ from typer.testing import CliRunner
 import sim.cli
 from meshd.cli import GUESSED_COMMANDS, OUTPUT_OPTIONS, build_app
 from meshd.cli.event_kinds import EVENT_KINDS, LISTED_PREFIXES, check_event_kind
-from meshd.cli.job_options import OPTION_OF_KEY
 from meshd.cli.service_run import SERVICE_OPTION_OF_KEY
+from meshd.client.options.program import OPTION_OF_KEY
 from meshd.examples import DIGITS
 from meshd.orbits.contacts.plan_file import NAME
 from protocols.errors import InputError, MeshError

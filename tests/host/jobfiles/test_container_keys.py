@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from meshd.base.intake.documents import ParsedDocument
-from meshd.cli.job_options import ContainerOptions
+from meshd.client.options.program import ContainerOptions
 from meshd.host.jobfiles.build import build
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from meshd.base.intake.documents import format_toml
-from meshd.cli.job_options import ContainerOptions, JobOptions
+from meshd.cli.job_options import JobOptions
+from meshd.client.options.program import ContainerOptions
 from meshd.host.jobfiles.read import read_job
 from meshd.host.jobfiles.validate import job_faults
 from protocols.bounds import INPUTS_MAX

@@ -1,0 +1,343 @@
+"""The options of a program that jobs, standing jobs, services and resident programs share.
+
+Each group of options turns them into the keys of a job file.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from meshd.base.units import parse_mebibytes, parse_seconds
+from meshd.client.options.completion import complete_node
+from meshd.host.jobfiles.schema import Job
+from meshd.host.jobfiles.validate import setting_faults, work_faults
+from protocols.bounds import SLOTS_MAX, WORK_S_MAX
+from protocols.errors import InputError, MeshError
+from protocols.jobspec import RETRIES, SHM_MB, Limits
+
+PROGRAM_OPTION_OF_KEY = {
+    "limits.cores": "--cores",
+    "limits.memory_mb": "--memory",
+    "limits.output_mb": "--output-size",
+    "placement.nodes": "--on",
+    "placement.labels": "--label",
+    "placement.operator": "--operator",
+    "placement.region": "--region",
+    "placement.region.place": "--region",
+    "placement.region.radius_km": "--radius-km",
+    "entrypoint": "--entrypoint",
+    "env": "--env",
+    "files": "--file",
+    "image": "--image",
+    "network": "--network",
+    "shm_mb": "--shm-size",
+    "user": "--user",
+}
+"""The options that jobs and services share, by the key of a job file that each one sets."""
+
+OPTION_OF_KEY = PROGRAM_OPTION_OF_KEY | {
+    "deadline_s": "--deadline",
+    "limits.wall_s": "--deadline",
+    "name": "--name",
+    "outputs_of": "--outputs-of",
+    "partial": "--partial",
+    "publish": "--publish",
+    "publish_copies": "--publish-copies",
+    "published": "--published",
+    "published_on": "--published-on",
+    "reuse": "--reuse",
+    "shards": "--shards",
+    "speculate": "--speculate",
+}
+"""The option that sets each key of a job file which an error message may name."""
+
+Texts = list[str] | None
+
+Command = Annotated[
+    Texts,
+    typer.Argument(
+        metavar="[-- CMD...]", help="Program to run and its arguments, after a double dash."
+    ),
+]
+ImageOption = Annotated[
+    str | None,
+    typer.Option(
+        "--image",
+        metavar="IMAGE",
+        help="Container image to run in: an archive, an OCI layout or a registry reference. "
+        "Without a command, the image's own runs.",
+    ),
+]
+UserOption = Annotated[
+    str | None,
+    typer.Option(
+        "--user",
+        metavar="USER[:GROUP]",
+        help="Name or number of the user in the image. Default: the image's user.",
+    ),
+]
+Entrypoint = Annotated[
+    str | None,
+    typer.Option(
+        "--entrypoint",
+        metavar="PROGRAM",
+        help="Program that replaces the image's entrypoint and command, or '' for none.",
+    ),
+]
+ShmOption = Annotated[
+    str | None,
+    typer.Option(
+        "--shm-size",
+        metavar="SIZE",
+        help=f"Size of /dev/shm in the image, such as 2G. Default: {SHM_MB}M.",
+    ),
+]
+NetworkOption = Annotated[
+    str | None,
+    typer.Option(
+        "--network",
+        metavar="host|none",
+        help="Network of the command: the node's (host), which a strict node refuses, or only a "
+        "localhost of its own (none). Default: whichever the node's --sandbox gives.",
+    ),
+]
+Files = Annotated[
+    Texts,
+    typer.Option(
+        "--file",
+        "-f",
+        help="File or folder to upload into the command's working directory. Can be repeated.",
+    ),
+]
+Variables = Annotated[
+    Texts,
+    typer.Option(
+        "--env",
+        "-e",
+        help="Environment variable for the command: NAME=VALUE, or NAME to pass on its local "
+        "value. Can be repeated.",
+    ),
+]
+Nodes = Annotated[
+    Texts,
+    typer.Option(
+        "--on",
+        help="Run only on this node. Repeat the option to allow several nodes. Default: any node.",
+        autocompletion=complete_node,
+    ),
+]
+Retries = Annotated[
+    int | None,
+    typer.Option(
+        "--retries",
+        min=0,
+        max=100,
+        help=f"Number of times that a failed shard is run again. Default: {RETRIES}.",
+    ),
+]
+Memory = Annotated[
+    str | None,
+    typer.Option(
+        "--memory",
+        metavar="SIZE",
+        help="Memory that each run reserves and may use, such as 2G, or a number of MiB. "
+        f"Default: a limit of {Limits().memory_mb}, and no reservation.",
+    ),
+]
+Cores = Annotated[
+    int,
+    typer.Option(
+        "--cores", min=1, max=SLOTS_MAX, help="Number of a node's slots that each run occupies."
+    ),
+]
+OutputSize = Annotated[
+    str | None,
+    typer.Option(
+        "--output-size",
+        metavar="SIZE",
+        help="Output limit of each run, such as 100M, or a number of MiB. "
+        f"Default: {Limits().output_mb}.",
+    ),
+]
+Labels = Annotated[
+    Texts,
+    typer.Option("--label", help="Run only on nodes that have this label. Can be repeated."),
+]
+OperatorName = Annotated[
+    str,
+    typer.Option(
+        "--operator",
+        metavar="NAME",
+        help="Use only nodes of the trusted operator with this name or id, or give any to use "
+        "those of all operators. Default: the operator of this node.",
+    ),
+]
+
+
+@dataclass(frozen=True)
+class ContainerOptions:
+    """The options that `docker run` has too."""
+
+    image: ImageOption = None
+    user: UserOption = None
+    entrypoint: Entrypoint = None
+    shm_size: ShmOption = None
+    network: NetworkOption = None
+
+    def to_keys(self) -> dict[str, Any]:
+        """Return the keys of a job file.
+
+        Raises:
+            InputError: "usage" if the image is empty or an option lacks it, or "bad-size".
+        """
+        if self.image == "":  # An unset shell variable must not run the command on the bare node.
+            raise InputError("usage", "--image needs a path or a registry reference")
+        shm_mb = None if self.shm_size is None else parse_mebibytes(self.shm_size)
+        if shm_mb and shm_mb >= 1 << 20 and str(self.shm_size).isdecimal():  # Docker counts bytes.
+            shm_mb = math.ceil(shm_mb / (1 << 20))
+        return checked_keys(
+            image=self.image or "",
+            user=self.user,
+            entrypoint=self.entrypoint,
+            shm_mb=shm_mb,
+            network=self.network,
+        )
+
+
+@dataclass(frozen=True)
+class ProgramOptions:
+    """The options for what each run of a program is given, and what it may use."""
+
+    file: Files = None
+    env: Variables = None
+    cores: Cores = 1
+    memory: Memory = None
+    output_size: OutputSize = None
+
+    def to_keys(self, time_limit: str) -> dict[str, Any]:
+        """Return the keys of a job file, with a time limit for each run."""
+        seconds = parse_seconds(time_limit)
+        return {
+            "files": self.file or [],
+            "env": dict(map(parse_variable, self.env or ())),
+            "limits": _limits(seconds, self.memory, self.output_size) | {"cores": self.cores},
+        }
+
+
+@dataclass(frozen=True)
+class ShardOptions(ProgramOptions):
+    """The options of a program that runs as the shards of a job, which are retried."""
+
+    retries: Retries = None
+
+    def to_keys(self, time_limit: str) -> dict[str, Any]:
+        """Return the keys of a job file, with one time limit for the job and for its shards."""
+        return super().to_keys(time_limit) | {
+            "retries": RETRIES if self.retries is None else self.retries,
+            "deadline_s": parse_seconds(time_limit),
+        }
+
+
+@dataclass(frozen=True)
+class NodeOptions:
+    """The options that restrict the nodes on which a program runs."""
+
+    node: Nodes = None
+    label: Labels = None
+    operator: OperatorName = ""
+
+    def to_placement(self) -> dict[str, Any]:
+        """Return the `placement` table of a job file."""
+        return {"nodes": self.node or [], "labels": self.label or [], "operator": self.operator}
+
+
+def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, Any]:
+    """Return the keys of a job file for a command and its files.
+
+    A program that is given as ./PROGRAM is one of the files.
+
+    Raises:
+        InputError: "usage" if there is neither a command nor an image.
+    """
+    if not command and image is None:
+        raise InputError("usage", "give a command after a double dash, or an --image")
+    words = command or []
+    own = [name for name in words[:1] if name.startswith("./") and Path(name).is_file()]
+    return {"command": words, "files": [*(files or ()), *own]}
+
+
+def checked_keys(**keys: Any) -> dict[str, Any]:
+    """Return the keys of a job file, or raise "usage" with their conflicts in terms of options."""
+    job = Job(kind="command", **keys)
+    faults = (*setting_faults(job), *work_faults(job, "none"))
+    # An invalid prefix is no conflict. Like any invalid value, it gets "bad-job-file" later.
+    if message := "; ".join(text for key, text in faults if key != "publish"):
+        raise InputError("usage", with_option_names(message, OPTION_OF_KEY))
+    return keys
+
+
+@contextmanager
+def naming_options(keys: dict[str, Any], options: dict[str, str] = OPTION_OF_KEY) -> Iterator[None]:
+    """Reword an error about a job with these keys, so that it names the `options` that set them."""
+    try:
+        yield
+    except MeshError as error:
+        error.message = with_option_names(error.message, options, frozenset(_texts_in(keys)))
+        raise
+
+
+def with_option_names(
+    message: str, options: dict[str, str], typed: frozenset[str] = frozenset()
+) -> str:
+    """Replace the keys of a job file in a message, except those that the user `typed` as values.
+
+    A key is recognised in quotes, as the subject of a fault, or by the name of its table.
+    """
+
+    def option(found: re.Match[str]) -> str:
+        key = found[0].strip("'")
+        return found[0] if key in typed else options.get(key, found[0])
+
+    key = r"'[\w.]+'|(?<=^the job: )\w+(?=[:\[])|(?<=[ (])(limits|placement)(\.\w+)+"
+    lines = (re.sub(key, option, line) for line in message.split("\n"))
+    lines = (re.sub(r"(?<=^the job: )env\.", "--env ", line) for line in lines)
+    return "\n".join(dict.fromkeys(lines))  # --deadline sets two keys, which have the same fault.
+
+
+def _texts_in(value: object) -> Iterator[str]:
+    """Yield the strings among the values of nested tables and lists."""
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _texts_in(each)
+
+
+def _limits(seconds: float, memory: str | None, output_size: str | None) -> dict[str, float]:
+    """Return the `limits` table of a job file for these options.
+
+    Raises:
+        InputError: "bad-size" if a size cannot be read.
+    """
+    limits = {"wall_s": min(seconds, WORK_S_MAX)}
+    for key, text in (("memory_mb", memory), ("output_mb", output_size)):
+        if text is not None:
+            limits[key] = parse_mebibytes(text)
+    return limits
+
+
+def parse_variable(text: str) -> tuple[str, str]:
+    """Parse an `--env` value into a name and a value; a bare NAME takes its local value."""
+    name, has_value, value = text.partition("=")
+    if not has_value and name not in os.environ:
+        raise InputError("usage", f"--env {name}: the variable is not set; write {name}=VALUE")
+    return name, value if has_value else os.environ[name]
