@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from fnmatch import fnmatchcase
 
 from meshd.base.names import fold, not_found
 from meshd.cluster.cluster import Cluster
@@ -64,6 +65,20 @@ class NodeNames:
             InputError: "ambiguous-node" if several match.
         """
         return self._choose(text, self._matches(text, more))
+
+    def matching(self, text: str) -> list[NodeId]:
+        """Return the node that a text names, or all known nodes whose names match its `*`.
+
+        Raises:
+            MeshError: "unknown-node" if no node matches, or an error of `find`.
+        """
+        if "*" not in text:
+            return [self.find(text)]
+        known = sorted(self._cluster.directory.members)
+        nodes = [node for node in known if fnmatchcase(self.name_of(node), text)]
+        if not nodes:
+            raise NotFound("unknown-node", f"no known node has a name that matches {text!r}")
+        return nodes
 
     def find_listed(self, text: str, listed: Collection[NodeId]) -> NodeId:
         """Find a node like `find`, but prefer the nodes of a list from which one is to be removed.
