@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from fnmatch import fnmatchcase
 from math import inf
 from pathlib import Path
 from typing import Any
 
+from meshd.base.names import fold
 from meshd.base.python_version import python_platform, python_version
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import working
@@ -17,13 +20,10 @@ from meshd.host.dependencies.resolve import ResolvedWheel, check_requirements, r
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
-from protocols.jobspec import PLATFORMS_MAX
+from protocols.jobspec import NAMED_NODES_MAX, PLATFORMS_MAX
 from protocols.platforms import patch_in, platform_in, pythons_in
 
 _log = logging.getLogger("meshd")
-
-_NAMED_NODES = 256
-"""Number of nodes that the placement of a job can name."""
 
 
 def add_requirements(
@@ -84,7 +84,7 @@ def _add_environments(
     oldest = {platform: patch for platform, (patch, _) in served.items()}
     fitting = [node for node, (name, patch) in offered.items() if patch >= oldest.get(name, inf)]
     if any(patch < oldest.get(name, 0) for name, patch in offered.values()):
-        job.spec["placement"]["nodes"] = fitting[:_NAMED_NODES]
+        job.spec["placement"]["nodes"] = fitting[:NAMED_NODES_MAX]
     job.spec["environments"] = {}
     for platform, (_, wheels) in served.items():
         job.spec["environments"][platform] = [wheel.cid for wheel in wheels]
@@ -120,17 +120,38 @@ def _resolve_each(
     return served, failures
 
 
-def eligible_nodes(client: Client, placement: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the features, by node id, of the nodes that may run a command with this placement."""
+def eligible_nodes(
+    client: Client, placement: Mapping[str, Any], key: str = "node"
+) -> dict[str, list[str]]:
+    """Return the features of the nodes that may run a command with this placement.
+
+    Args:
+        key: The column of `meshd nodes` by which the result is keyed, by default the node's id.
+    """
+    known = client.get("/v1/nodes")
     rows = [
         row
-        for row in client.get("/v1/nodes")
+        for row in known
         if row["state"] != "left"
         and set(placement["labels"]) <= set(row["labels"])
         and (row["me"] or row["kinds"] is None or "command" in row["kinds"])
     ]
-    names = set(placement["nodes"])
-    named = [row for row in rows if names & {row["node"], row["name"], row["site"]}]
-    # Only the daemon can resolve an abbreviated name, so all nodes count if there may be one.
-    chosen = named if names and len(named) >= len(names) else rows
-    return {row["node"]: row.get("features", []) for row in chosen}
+    named = _nodes_meant(placement["nodes"], known)
+    if named and all(named):  # Only the daemon can resolve an abbreviated id, so all nodes count.
+        wanted = set().union(*named)
+        rows = [row for row in rows if row["node"] in wanted]
+    return {row[key]: row.get("features", []) for row in rows}
+
+
+def _nodes_meant(texts: Iterable[str], rows: Sequence[Mapping[str, Any]]) -> list[set[str]]:
+    """Return the ids of the nodes that each id, name, site or pattern of names means."""
+    spelt = defaultdict(set)
+    for row in rows:
+        for spelling in (row["node"], row["name"], row["site"] or row["name"]):
+            spelt[fold(spelling)].add(row["node"])
+    return [
+        {row["node"] for row in rows if fnmatchcase(row["name"], text)}
+        if "*" in text
+        else spelt[fold(text)]
+        for text in texts
+    ]

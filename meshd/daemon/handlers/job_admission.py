@@ -7,6 +7,8 @@ from functools import cache, partial
 
 import msgspec
 
+from meshd.base.names import some_names
+from meshd.cluster.conditions import Role
 from meshd.core import BlobStored
 from meshd.daemon.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
@@ -14,16 +16,16 @@ from meshd.host.adapters.address import in_base58
 from meshd.host.jobfiles import validate
 from meshd.node.requests import job_admission
 from protocols.errors import InputError
-from protocols.jobspec import JobSpec
-from protocols.types import Cid
+from protocols.jobspec import NAMED_NODES_MAX, JobSpec
+from protocols.types import Cid, NodeId
 
 
 def parse_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
-    """Parse and validate a submitted job, and replace the names of nodes with their ids.
+    """Parse and validate a submitted job, and replace names and patterns of nodes with ids.
 
     Raises:
         InputError: "bad-job" if the job is invalid.
-        NotFound: If the job names an unknown node.
+        NotFound: If the job names an unknown node, or has a pattern that matches none.
     """
     try:
         spec = msgspec.convert(_resolve_nodes(raw, context), JobSpec)
@@ -64,7 +66,7 @@ def _resolve_nodes(raw: JsonObject, context: DaemonContext) -> JsonObject:
     """Return a copy of a raw job in which every node is given by its id.
 
     Raises:
-        MeshError: "unknown-node" or "ambiguous-node", as in `NodeNames.find`.
+        MeshError: "unknown-node" or "ambiguous-node", as in `NodeNames.find`, or "bad-job".
     """
     names = context.names
     resolved = dict(raw)
@@ -72,7 +74,7 @@ def _resolve_nodes(raw: JsonObject, context: DaemonContext) -> JsonObject:
     if isinstance(raw.get("sink"), str):
         resolved["sink"] = names.find(raw["sink"])
     if isinstance(placement, dict) and isinstance(placement.get("nodes"), list):
-        nodes = [names.find(node) for node in map(str, placement["nodes"])]
+        nodes = _placement_nodes(context, [str(text) for text in placement["nodes"]])
         resolved["placement"] = {**placement, "nodes": nodes}
     if isinstance(placement, dict) and isinstance(operator := placement.get("operator"), str):
         resolved["placement"] = {**resolved["placement"], "operator": in_base58(operator)}
@@ -86,3 +88,30 @@ def _resolve_nodes(raw: JsonObject, context: DaemonContext) -> JsonObject:
             for shard in shards
         ]
     return resolved
+
+
+def _placement_nodes(context: DaemonContext, texts: list[str]) -> list[NodeId]:
+    """Return the nodes that names and patterns mean, or raise "bad-job" if they are too many.
+
+    A pattern skips nodes that are revoked or too old, unless it matches no others. It then keeps
+    them, since no nodes at all would allow every node, and admission control explains the refusal.
+    """
+    node = context.node
+    nodes: list[NodeId] = []
+    for text in texts:
+        matches = context.names.matching(text)
+        usable = [
+            each
+            for each in matches
+            if not (node.trust.is_revoked(each) or node.cluster.obstacle(each, Role.JOB_NODE))
+        ]
+        nodes += usable or matches
+    if any("*" in text for text in texts):  # A list of names stays as a stored job has it.
+        nodes = list(dict.fromkeys(nodes))
+    if len(nodes) > NAMED_NODES_MAX:
+        message = (
+            f"{len(nodes):,} nodes match {some_names(texts)}, but a placement can name at most "
+            f"{NAMED_NODES_MAX}; narrow the pattern, choose nodes by a label, or allow all nodes"
+        )
+        raise InputError("bad-job", message)
+    return nodes
