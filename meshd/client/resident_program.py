@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, TypeAlias, TypedDict, get_args
 
@@ -16,6 +16,7 @@ from meshd.base.python_version import python_version
 from meshd.base.resident_variables import LIBRARY_VARIABLE
 from meshd.client.connection import Client
 from meshd.client.executor_options import with_python_memory
+from meshd.client.project.files import project_files
 from meshd.client.text_arguments import as_text
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.entry_point import check_entry_point
@@ -43,6 +44,7 @@ class ResidentOptions(TypedDict, total=False):
     """The settings of one version of a resident program, as `Mesh.start_resident` lists them."""
 
     files: StrPaths
+    exclude: Sequence[str]
     folder: StrPath | None
     requirements: Sequence[str]
     env: Mapping[str, str | None]
@@ -84,6 +86,10 @@ def build_resident(
     settings = _settings(given)
     if given.get("image"):
         client.machine.require_installation("image")
+    if exclude := as_names(given.get("exclude", ())):
+        names = [str(each) for each in as_paths(given.get("files", ()))]
+        folder = Path(given.get("folder") or Path.cwd())
+        given["files"] = project_files(folder, names, exclude, warn, sends_hidden=True)
     parsed = _parse(name, program, given)
     entries, faults = collect_files(parsed.folder, parsed.job.file_names)
     if faults:
@@ -130,6 +136,11 @@ def variable_changes(options: Mapping[str, Any]) -> dict[str, str | None]:
 def as_names(names: Iterable[str]) -> list[str]:
     """Return names as a list. A string is one name, and not a sequence of letters."""
     return [names] if isinstance(names, str) else list(names)
+
+
+def as_paths(values: StrPath | Iterable[StrPath]) -> list[StrPath]:
+    """Return paths as a list. A string or a path object is one path."""
+    return [values] if isinstance(values, str | os.PathLike) else list(values)
 
 
 def _check_usage(program: object, options: Mapping[str, Any]) -> None:
@@ -203,10 +214,7 @@ def _add_wheels(
     packages = [line for line in check_requirements(requirements) if line[0] != "-"]
     if client.machine.has_installed(packages):
         return
-    known = [row["name"] for row in client.get("/v1/nodes")]
-    named = [text for text in nodes if "*" not in text]
-    named += [name for name in known if any(fnmatchcase(name, text) for text in nodes)]
     placement = job.spec["placement"]
-    job.spec.update(python=python_version(), placement=placement | {"nodes": named})
+    job.spec.update(python=python_version(), placement=placement | {"nodes": list(nodes)})
     add_requirements(client, job, requirements, folder=folder, may_wait=True, warn=warn)
     job.spec["placement"] = placement

@@ -6,20 +6,18 @@ The function's top-level package travels with its data, under the paths that it 
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from importlib import metadata
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any
 
-from meshd.base.names import some_names
 from meshd.client.connection import Client
-from meshd.client.resident_program import Program, as_names, build_resident
+from meshd.client.project.files import project_files
+from meshd.client.project.metadata import dependency_warnings, metadata_file, python_warnings
+from meshd.client.resident_program import Program, as_names, as_paths, build_resident
 from meshd.client.resident_table import ResidentTable, read_table, with_table_keys
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.entry_point import import_roots
-from meshd.host.jobfiles.named_files import collect_files, expand_wildcards
 from meshd.host.jobfiles.schema import StrPath
 from protocols.errors import InputError
 
@@ -77,18 +75,20 @@ class ResidentProject:
         for warning in self.table.warnings:
             warn(warning)
         options = self.options | {"folder": self.folder.absolute()}
-        options["files"] = [*self._listed_files(), *self._own_script()]
-        wanted = _as_list(options.get("requirements", ()))
+        exclude = as_names(options.pop("exclude", ()))
+        names = [*self._listed_files(exclude), *self._own_script()]
+        wanted = as_paths(options.get("requirements", ()))
         options["requirements"] = [self._wheel_path(each) for each in wanted]
         generated: dict[str, bytes] = {}
         if found := self._find_package():
             root, package = found
-            options["files"].append(root + package)
+            names.append(root + package)
             options["env"] = _with_import_root(options["env"], root)
-            generated = self._metadata(root, warn)
-            for warning in self._dependency_warnings():
+            own = metadata_file(self.table.document, warn)
+            generated = {root + path: content for path, content in own.items()}
+            for warning in self._python_warnings(client, nodes):
                 warn(warning)
-        options["files"] = self._without_hidden(options["files"], warn)
+        options["files"] = project_files(self.folder, names, exclude, warn)
 
         def warn_with_keys(warning: str) -> None:
             warn(with_table_keys(warning))
@@ -99,37 +99,16 @@ class ResidentProject:
                 client, name, self.program, nodes, options, warn_with_keys, generated
             )
 
-    def _listed_files(self) -> list[StrPath]:
+    def _listed_files(self, exclude: Sequence[str]) -> list[str]:
         """Return the files to send besides the package, or raise "missing-file" with their key."""
-        names = _as_list(self.options.get("files", ()))
-        matches = expand_wildcards(self.folder, tuple(map(str, names)))
-        _, faults = collect_files(self.folder.absolute(), matches)
+        names = [str(each) for each in as_paths(self.options.get("files", ()))]
         if "files" not in self.overridden:
-            faults = [self.table.located("file", fault) for fault in faults]
-        if faults:
-            raise InputError("missing-file", "\n".join(faults))
+            try:
+                project_files(self.folder, names, exclude, lambda _warning: None)
+            except InputError as error:
+                faults = (self.table.located("file", line) for line in error.message.split("\n"))
+                raise InputError(error.code, "\n".join(faults)) from None
         return names
-
-    def _without_hidden(self, names: list[StrPath], warn: Callable[[str], None]) -> list[str]:
-        """Replace each folder that contains hidden entries, such as .env, by its other entries."""
-        hidden: list[str] = []
-
-        def visible(name: str) -> list[str]:
-            path = self.folder / name
-            if path.is_symlink() or not path.is_dir() or not any(path.rglob(".*")):
-                return [name]
-            entries = sorted(entry.name for entry in path.iterdir() if entry.name != "__pycache__")
-            hidden.extend(str(PurePath(name, each)) for each in entries if each[0] == ".")
-            inner = (str(PurePath(name, each)) for each in entries if each[0] != ".")
-            return [found for each in inner for found in visible(each)]
-
-        named = expand_wildcards(self.folder, tuple(map(str, names)))
-        sent = [found for name in named for found in visible(name)]
-        if unsent := sorted(set(hidden).difference(str(PurePath(name)) for name in named)):
-            warn(
-                f"hidden files are not sent: {some_names(unsent)}; list any that it needs in `file`"
-            )
-        return sent
 
     def _own_script(self) -> list[str]:
         """Return the program of a command if it is given as ./PROGRAM, which then travels too."""
@@ -166,49 +145,16 @@ class ResidentProject:
             raise InputError("bad-project", self.table.located("program", message))
         return found[0] if found else None
 
-    @property
-    def _project(self) -> dict[str, Any]:
-        """The standard table `[project]`, which a project need not have."""
-        project = self.table.document.data.get("project")
-        return project if isinstance(project, dict) else {}
-
-    def _metadata(self, root: str, warn: Callable[[str], None]) -> dict[str, bytes]:
-        """Return the path and content of the file that gives `importlib.metadata` the version."""
-        name = self._project.get("name")
-        version = self._project.get("version")
-        if name is None:
-            return {}
-        for key, value in (("name", name), ("version", "0" if version is None else version)):
-            if not isinstance(value, str) or not re.fullmatch(r"\w[\w.!+-]*", value, re.ASCII):
-                message = f"project.{key}: {value!r} is not a valid {key} in quotes"
-                document = self.table.document
-                line = document.line(f"project.{key}")
-                raise InputError("bad-project", document.located(line, message))
-        try:
-            version = version or metadata.version(name)  # A dynamic version needs a build backend.
-        except metadata.PackageNotFoundError:
-            warn(
-                f"{name} has no project.version and is not installed here, so on the nodes "
-                "importlib.metadata will not know it"
-            )
-            return {}
-        text = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
-        folder = f"{_normalised(name)}-{version.replace('-', '_')}.dist-info"
-        return {f"{root}{folder}/METADATA": text.encode()}
-
-    def _dependency_warnings(self) -> Iterator[str]:
-        listed = self._project.get("dependencies")
-        if "requirements" in self.options or not isinstance(listed, list):
+    def _python_warnings(self, client: Client, nodes: Sequence[str]) -> Iterator[str]:
+        """Yield warnings about the packages and the Python that the project's code needs."""
+        data = self.table.document.data
+        if self.options.get("image"):  # An image brings its own Python and packages.
             return
-        if unsent := [str(each) for each in listed if _normalised(str(each)) != "meshd"]:
-            yield (
-                f"project.dependencies are not sent, so the nodes must have {some_names(unsent)}; "
-                "list what they lack in the table's `with`, or write `with = []`"
-            )
-
-
-def _as_list(values: StrPath | Sequence[StrPath]) -> list[StrPath]:
-    return [values] if isinstance(values, str | os.PathLike) else list(values)
+        if "requirements" not in self.options:
+            yield from dependency_warnings(data)
+        has_requirements = bool(self.options.get("requirements"))
+        if has_requirements or isinstance(self.program, str):  # A command's Python is on the PATH.
+            yield from python_warnings(data, client, nodes, has_requirements=has_requirements)
 
 
 def _has_code(path: Path) -> bool:
@@ -221,9 +167,3 @@ def _with_import_root(env: dict[str, Any], root: str) -> dict[str, Any]:
         return env
     entries = filter(None, (root.removesuffix("/"), str(env.get("PYTHONPATH", ""))))
     return env | {"PYTHONPATH": ":".join(entries)}
-
-
-def _normalised(requirement: str) -> str:
-    """Return the name with which a requirement begins, spelt as in a `.dist-info` folder."""
-    name = re.split(r"[^\w.-]", requirement.strip())[0]
-    return re.sub(r"[-_.]+", "_", name).lower()

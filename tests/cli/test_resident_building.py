@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshd.client.connection import Client
+from meshd.client.requirements import eligible_nodes
 from meshd.client.resident_program import build_resident
 from meshd.host.adapters.folder_archive import list_entries, unpack
 from meshd.host.dependencies.resolve import check_requirements
@@ -64,11 +65,14 @@ def test_a_function_that_may_exist_is_accepted_without_running_its_module(tmp_pa
 
 def test_a_wheel_is_resolved_only_for_the_platforms_of_the_chosen_nodes(tmp_path, monkeypatch):
     (wheel := tmp_path / "fire-1.0-py3-none-any.whl").touch()
-    monkeypatch.setattr(Client, "get", lambda *_: [{"name": "ground"}, {"name": "s-1"}])
+    row = {"state": "alive", "labels": [], "me": False, "kinds": None, "site": ""}
+    rows = [row | {"node": name, "name": name} for name in ("ground", "s-1")]
+    monkeypatch.setattr(Client, "get", lambda *_: rows)
     asked = []
 
     def add(client, job, requirements, **_):
-        asked.append((check_requirements(requirements), job.spec["placement"]["nodes"]))
+        nodes = list(eligible_nodes(client, job.spec["placement"]))
+        asked.append((check_requirements(requirements), nodes))
 
     monkeypatch.setattr("meshd.client.requirements.add_requirements", add)
     job = built(tmp_path, files=[], requirements=[str(wheel)])

@@ -1,8 +1,9 @@
 """Packs a folder into one reproducible tar archive, and unpacks such archives within limits.
 
 An archive holds regular files and folders with any name that the file system allows. It keeps each
-file's executable bit, but no owner, time or other mode, so equal folders give equal bytes. Symbolic
-links and special files are refused by name, because they could lead outside the folder.
+file's executable bit, but no owner, time or other mode, so equal folders give equal bytes. Special
+files are refused by name, and so are symbolic links, unless the caller asks for copies of what they
+lead to inside the folder.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import os
 import shutil
 import stat
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -52,11 +53,20 @@ class Entry(NamedTuple):
         return member.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
 
 
-def list_entries(root: Path, names: Iterable[str] | None = None) -> list[Entry]:
+def list_entries(
+    root: Path,
+    names: Iterable[str] | None = None,
+    *,
+    skip: Callable[[str], bool] | None = None,
+    follows_links: bool = False,
+) -> list[Entry]:
     """List the named files and folders of `root` with everything below them, sorted by path.
 
     Args:
         names: Normalised paths relative to `root`. By default, all of `root` is listed.
+        skip: Says of each path whether it is left out, with everything below it.
+        follows_links: Whether a symbolic link counts as what it leads to, if `check_link` allows
+            that. Use it only for a folder that no untrusted program can change meanwhile.
 
     Raises:
         ArchiveError: If an entry is unreadable or neither a file nor a folder, or there are more
@@ -68,15 +78,39 @@ def list_entries(root: Path, names: Iterable[str] | None = None) -> list[Entry]:
         waiting = [child.name for child in root.iterdir()] if names is None else list(names)
         while waiting:
             path = waiting.pop()
-            if path in entries:
+            if path in entries or (skip and skip(path)):
                 continue
-            entries[path] = _entry(root, path)
+            entries[path] = _entry(root, path, follows_links=follows_links)
             if entries[path].is_folder:
                 waiting += (f"{path}/{child.name}" for child in (root / path).iterdir())
             _check_count(len(entries))
     except OSError as error:
         raise ArchiveError("bad-folder", f"cannot read {path!r}: {error.strerror}") from None
     return sorted(entries.values(), key=lambda entry: os.fsencode(entry.path))
+
+
+def check_link(root: Path, path: str) -> None:
+    """Raise an `ArchiveError` unless what a symbolic link leads to may be packed in its place.
+
+    The target must be inside `root` and not hidden, so that a link cannot leak a file like `.env`.
+    """
+    link = root / path
+    try:
+        target = Path(os.path.realpath(link, strict=True))
+    except OSError as error:
+        message = f"{path!r} is a symbolic link that leads nowhere ({error.strerror}); remove it"
+        raise ArchiveError("bad-folder", message) from None
+    above = [(root / parent).resolve() for parent in Path(path).parents]
+    steps = target.relative_to(os.path.commonpath([above[0], target])).parts
+    if not target.is_relative_to(above[-1]):
+        fault = f"{target}, outside {above[-1]}; put a copy there if it is to be sent"
+    elif any(step.startswith(".") for step in steps):
+        fault = f"{target}, which is hidden; put a copy there if it is to be sent"
+    elif any(folder.is_relative_to(target) for folder in above):
+        fault = "a folder that contains it; remove it"
+    else:
+        return
+    raise ArchiveError("bad-folder", f"{path!r} is a symbolic link to {fault}")
 
 
 def archive_pieces(root: Path, entries: Iterable[Entry]) -> Iterator[bytes | tuple[Path, int]]:
@@ -166,9 +200,12 @@ class _Member(tarfile.TarInfo):
         return member
 
 
-def _entry(root: Path, path: str) -> Entry:
+def _entry(root: Path, path: str, *, follows_links: bool) -> Entry:
     _check_length(path)
     status = (root / path).lstat()
+    if follows_links and stat.S_ISLNK(status.st_mode):
+        check_link(root, path)
+        status = (root / path).stat()
     if stat.S_ISDIR(status.st_mode):
         return Entry(path, is_folder=True)
     if stat.S_ISLNK(status.st_mode):

@@ -5,14 +5,16 @@ from __future__ import annotations
 import glob
 import os
 import re
-from collections.abc import Collection, Iterator
-from pathlib import Path, PurePath, PurePosixPath
+from collections.abc import Callable, Collection, Iterator
+from functools import partial
+from pathlib import Path, PurePosixPath
 
 from meshd.host.adapters.folder_archive import (
     ENTRIES_MAX,
     ArchiveError,
     Entry,
     archive_pieces,
+    check_link,
     list_entries,
 )
 from meshd.host.jobfiles.content import Content, Extent
@@ -91,11 +93,22 @@ def _is_unnamed_bytecode(path: str, name: str) -> bool:
     return _BYTECODE in path.split("/") and _BYTECODE not in name
 
 
-def collect_files(folder: Path, names: tuple[str, ...]) -> tuple[dict[str, Entry], list[str]]:
+def _is_skipped(folder: Path, name: str, skip: Callable[[str], bool] | None, path: str) -> bool:
+    """Return whether a path below a name is Python's cache, a lock of Emacs, or not wanted."""
+    is_lock = path.rpartition("/")[2].startswith(".#") and (folder / path).is_symlink()
+    return is_lock or _is_unnamed_bytecode(path, name) or bool(skip and skip(path))
+
+
+def collect_files(
+    folder: Path, names: tuple[str, ...], skip: Callable[[str], bool] | None = None
+) -> tuple[dict[str, Entry], list[str]]:
     """Collect the files and folders that a job's `files` key lists, with everything below them.
 
-    Names must stay inside `folder` and symbolic links are rejected, so a job ships only what its
-    author can see there.
+    Names and symbolic links must stay inside `folder`, so a job ships only what its author can see
+    there. A link is sent as a copy of what it leads to.
+
+    Args:
+        skip: Says of each path whether it is left out, with everything below it.
 
     Returns:
         The files and folders, keyed by their paths relative to `folder`, and a message for every
@@ -111,11 +124,14 @@ def collect_files(folder: Path, names: tuple[str, ...]) -> tuple[dict[str, Entry
             faults.append(fault)
             continue
         try:
-            found = list_entries(folder, [str(path)])
+            for parent in reversed(path.parents[:-1]):
+                if (folder / parent).is_symlink():
+                    check_link(folder, str(parent))
+            is_skipped = partial(_is_skipped, folder, name, skip)
+            found = list_entries(folder, [str(path)], skip=is_skipped, follows_links=True)
         except ArchiveError as error:
             faults.append(error.message)
             continue
-        found = [entry for entry in found if not _is_unnamed_bytecode(entry.path, name)]
         found.sort(key=lambda entry: entry.path.split("/"))
         entries |= {entry.path: entry for entry in found}
     if len(entries) > ENTRIES_MAX:
@@ -185,17 +201,7 @@ def _name_fault(folder: Path, name: str, path: PurePosixPath) -> str:
         return f"{name!r} has a NUL character"
     if path == PurePosixPath("."):
         return "the job file's own folder cannot be sent; list what is inside it, or write '*'"
-    return _link_fault(folder, path) or (
-        "" if (folder / path).exists() else f"there is no {name!r} in {folder}"
-    )
-
-
-def _link_fault(folder: Path, path: PurePath) -> str:
-    """Return an error naming the outermost symbolic link in `path`, or "" if it has none."""
-    for part in (*reversed(path.parents), path):
-        if part.parts and (folder / part).is_symlink():
-            return f"{str(part)!r} is a symbolic link; put the file itself there"
-    return ""
+    return "" if os.path.lexists(folder / path) else f"there is no {name!r} in {folder}"
 
 
 def _is_program(path: Path) -> bool:

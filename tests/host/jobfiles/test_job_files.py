@@ -313,9 +313,13 @@ def test_a_long_line_is_not_held_whole(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["words/link", "away/en", "words"])
-def test_sent_files_may_not_be_symbolic_links(folder: Path, name: str) -> None:
-    (folder / "words" / "link").symlink_to("/etc/passwd")
-    (folder / "away").symlink_to(folder / "words")
+def test_a_symbolic_link_may_not_lead_out_of_the_folder(
+    folder: Path, name: str, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    outside = tmp_path_factory.mktemp("outside")
+    (outside / "en").touch()
+    (folder / "words" / "link").symlink_to(outside / "en")
+    (folder / "away").symlink_to(outside)
     text = f'kind = "command"\ncommand = ["x"]\nfiles = ["{name}"]\n'
     assert "symbolic link" in faults(write(folder, text))[0]
 
