@@ -1,4 +1,4 @@
-"""The options of a job that runs once, and the decorator that gives a command a group of options."""
+"""The options of a job that runs once, and the decorator that gives a command grouped options."""
 
 from __future__ import annotations
 

@@ -15,6 +15,13 @@ class RequestResult(msgspec.Struct, frozen=True, kw_only=True, tag="Done"):
     warnings: tuple[str, ...] = ()
 
 
+class ChangesPlanned(RequestResult, frozen=True, tag="ChangesPlanned"):
+    """The result of a dry run that has passed all checks, and has changed nothing."""
+
+    changes: tuple[str, ...]
+    """The differences that the request would make, in words."""
+
+
 class RequestRefusal(msgspec.Struct, frozen=True, tag="Refused"):
     """A `MeshError` as data, which can be recorded and compared."""
 

@@ -24,6 +24,8 @@ class StartStanding(msgspec.Struct, frozen=True, tag="StartStanding"):
     replaces: bool = False
     tolerates_name: bool = False
     """Whether an invalid name is only warned of, because scenarios may use a wider syntax."""
+    is_dry_run: bool = False
+    """Whether the request is only checked. Its result is then `ChangesPlanned`."""
 
 
 class StopStanding(msgspec.Struct, frozen=True, tag="StopStanding"):
@@ -65,6 +67,8 @@ class StartService(msgspec.Struct, frozen=True, tag="StartService"):
     """
     state: Cid | msgspec.UnsetType = msgspec.UNSET
     """The stored blob that the first turn gets as its state."""
+    is_dry_run: bool = False
+    """Whether the request is only checked. Its result is then `ChangesPlanned`."""
 
 
 class AskService(msgspec.Struct, frozen=True, tag="AskService"):

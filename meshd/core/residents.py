@@ -146,6 +146,8 @@ class StartResident(msgspec.Struct, frozen=True, tag="StartResident"):
     """The nodes that were given without a pattern, which return if they were taken out."""
     is_dry_run: bool = False
     """Whether the request is only checked and answered, so that nothing is ordered or stored."""
+    leaving: tuple[NodeId, ...] | None = None
+    """The nodes that an update takes out. Unless it is None, `on` replaces the stored patterns."""
 
 
 class StopResident(msgspec.Struct, frozen=True, tag="StopResident"):
@@ -226,3 +228,5 @@ class ResidentAdmitted(RequestResult, frozen=True, tag="ResidentAdmitted"):
     """Each distinct set of blobs that one of the nodes may have to fetch."""
     preview: ResidentView | None = None
     """The program as it would be after the request, if that is a dry run."""
+    rejected_version: int = 0
+    """The number under which a node has rolled back this same version, or 0 if none has."""

@@ -37,6 +37,8 @@ class CallService(msgspec.Struct, frozen=True, tag="CallService"):
     """The interval between turns after an "update", or None to keep it."""
     version: int | None = None
     """The version of the program that an "update" must replace, or None for the present one."""
+    is_dry_run: bool = False
+    """Whether an "update" is only checked, without a trial turn."""
 
 
 class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
@@ -60,6 +62,8 @@ class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
     """The recent turns, oldest first, for "logs"."""
     spec: bytes = b""
     """The encoded `JobSpec` of a turn for "program", or the one that an "update" has replaced."""
+    changes: tuple[str, ...] = ()
+    """The differences that the dry run of an "update" has found, in words."""
 
 
 class ConfirmLeadership(msgspec.Struct, frozen=True, tag="ConfirmLeadership"):

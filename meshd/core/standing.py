@@ -23,7 +23,8 @@ class StandingJobWanted:
     replaces: bool = False
     """Whether this is a new program for the running job of that name, which keeps its pattern.
 
-    The job then runs on its present nodes and on `nodes`.
+    The job then runs on its present nodes and on `nodes`. One that has ended instead starts again
+    as a new job would, but keeps its results.
     """
 
 

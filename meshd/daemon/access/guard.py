@@ -174,7 +174,7 @@ class AccessGuard:
             objects = tuple(replaced_objects(context, subject, work)) if is_confined else ()
             in_use = slots_in_use(context, counted, subject, work.name) if counted else 0
             self._decide(AccessQuery(principal, rule, objects, work, in_use))
-            if is_claimed:
+            if is_claimed and not work.is_dry_run:
                 await stack.enter_async_context(self._claiming(subject, work))
             yield
 
@@ -203,7 +203,7 @@ class AccessGuard:
                     )
                 self._decide(query)
                 claim = None
-                if earlier and grows:
+                if earlier and grows and not work.is_dry_run:
                     claim = WorkClaim(earlier.user, earlier.token, work.slots)
                     owners.set_claim(subject, work.name, claim)
             try:

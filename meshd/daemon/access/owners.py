@@ -1,4 +1,4 @@
-"""The names of a daemon's users, and which of them started each service, standing job and model.
+"""The names of a daemon's users, and the user and the project to which lasting work belongs.
 
 A job's user is in the job's own record, and the token that started it is in the usage ledger.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
@@ -23,6 +23,9 @@ USERS_FILE = "users.json"
 
 USER_NAMES_MAX = 4_096
 """Maximum number of tokens whose names a daemon remembers. Older ones are shown by their ids."""
+
+PROJECT_ITEMS_MAX = 4_096
+"""Maximum number of items of one kind whose project is remembered. The oldest lose theirs."""
 
 
 class WorkClaim(msgspec.Struct, frozen=True):
@@ -44,6 +47,9 @@ class Holding(NamedTuple):
     """The jobs whose slots the claim already covers."""
 
 
+ItemKind: TypeAlias = Literal["resident", "standing", "service"]
+"""The kinds of lasting work whose project is stored here. A served model carries its own."""
+
 Inventory: TypeAlias = Callable[[], Mapping[str, Holding]]
 """A function that returns all work of one kind that a request can name, by that name."""
 
@@ -52,6 +58,8 @@ class _Saved(msgspec.Struct, frozen=True):
     names: dict[str, str] = {}
     """The name of each user and each token by its id, oldest first."""
     claims: dict[Subject, dict[str, WorkClaim]] = {}
+    projects: dict[str, dict[str, str]] = {}
+    """The project of each item by its kind and name, oldest first."""
 
 
 class Owners:
@@ -64,7 +72,7 @@ class Owners:
         self._saved = _Saved()
 
     def restore(self) -> None:
-        loss = "the users' services, standing jobs and models belong to the daemon's owner"
+        loss = "all lasting work belongs to the daemon's owner, and to no project"
         advice = "stop them, and let their users start them again"
         self._saved = self._file.restore(loss, advice) or _Saved()
 
@@ -116,6 +124,29 @@ class Owners:
         saved = replace(self._saved, claims={**self._saved.claims, subject: claims})
         self._file.write(saved)
         self._saved = saved
+
+    def project_of(self, kind: ItemKind, name: str) -> str:
+        """Return the name of the project whose table has last described an item, or ""."""
+        return self._saved.projects.get(kind, {}).get(name, "")
+
+    def set_project(self, kind: ItemKind, name: str, project: str) -> None:
+        """Save the project of an item, or forget it if `project` is empty.
+
+        Raises:
+            MeshError: "unwritable-file" if the change cannot be stored.
+        """
+        if self.project_of(kind, name) == project:
+            return
+        items = {**self._saved.projects.get(kind, {}), name: project}.items()
+        kept = dict([item for item in items if item[1]][-PROJECT_ITEMS_MAX:])
+        saved = replace(self._saved, projects={**self._saved.projects, kind: kept})
+        self._file.write(saved)
+        self._saved = saved
+
+    def project_changes(self, kind: ItemKind, name: str, project: str) -> list[str]:
+        """Return a phrase if an item would join a project, and otherwise none."""
+        is_joining = project not in ("", self.project_of(kind, name))
+        return [f"project set to {project}"] if is_joining else []
 
     def running(self, token: str) -> Iterator[tuple[Subject, str, int, frozenset[JobId]]]:
         """Yield the kind, name, slots and jobs of all lasting work that counts against a token."""

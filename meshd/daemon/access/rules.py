@@ -149,9 +149,11 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
     ),
     AccessRule(_CHANGE_OWN, "service"): (
         "POST /v1/services",
+        "POST /v1/services/check",
         ASK_SERVICE,
         "GET /v1/services/{service}/program",  # Its variables may be secrets.
         "POST /v1/services/{service}/update",
+        "POST /v1/services/{service}/check",
         "POST /v1/services/{service}/stop",
         "POST /v1/services/{service}/remove",
     ),
@@ -162,6 +164,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
     ),
     AccessRule(_CHANGE_OWN, "standing job"): (
         "POST /v1/standing",
+        "POST /v1/standing/check",
         "POST /v1/standing/{name}/release",
         "POST /v1/standing/{name}/stop",
         "POST /v1/standing/{name}/remove",

@@ -28,6 +28,8 @@ class RequestedWork:
     """The slots of the running service that it updates, or 0 if it is new work."""
     is_beside: bool = False
     """Whether it runs with the folder and the rights of a resident program."""
+    is_dry_run: bool = False
+    """Whether the request only checks the work, and so claims neither its name nor its slots."""
 
     @classmethod
     def from_spec(cls, name: str, spec: JobSpec, slots: int | None = None) -> RequestedWork:

@@ -13,7 +13,6 @@ from meshd.base.resident_variables import SECRETS_VARIABLE
 from meshd.core.residents import ResidentView
 from meshd.daemon.api.schema.residents import (
     ResidentVersion,
-    StartResidentRequest,
     UpdateResidentRequest,
 )
 from meshd.daemon.context import DaemonContext
@@ -24,7 +23,6 @@ from meshd.scheduler.residents.secrets import mask, plain_variables, secret_name
 from protocols.bounds import TEXT_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import Environment, JobSpec
-from protocols.types import Cid
 
 
 def with_secrets(
@@ -91,31 +89,6 @@ def derived_version(
         else:
             env[name] = value
     return with_secrets(replace(base, env=env), secrets | request.secrets, view.spec)
-
-
-def announced_blobs(
-    context: DaemonContext, spec: JobSpec, request: StartResidentRequest | UpdateResidentRequest
-) -> dict[Cid, int]:
-    """Return the sizes of the blobs that a dry run has not uploaded, once they are known to fit.
-
-    Raises:
-        MeshError: "usage" if a real request gives sizes, or "blob-too-large" or "store-full" if
-            an upload of the blobs would be refused.
-    """
-    given = request.blob_sizes
-    if given and not request.dry_run:
-        message = "'blob_sizes' is only for a dry run; upload the blobs, or set 'dry_run'"
-        raise InputError("usage", message)
-    sizes = {cid: given[cid] for cid in spec.cids if cid in given and not context.blobs.has(cid)}
-    ledger = context.blobs.ledger
-    space = sum(map(ledger.space_for, sizes.values()))
-    if sizes and 0 < ledger.bytes_max < ledger.bytes_pinned + space:
-        message = (
-            f"the new files take {space:,} bytes, and {ledger.bytes_pinned:,} of the store's "
-            f"{ledger.bytes_max:,} are in use; raise --blobs-max-mb, or free some (meshd disk)"
-        )
-        raise MeshError("blob-too-large" if space > ledger.bytes_max else "store-full", message)
-    return sizes
 
 
 def history_of(context: DaemonContext, view: ResidentView) -> list[ResidentVersion]:

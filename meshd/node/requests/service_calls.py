@@ -33,6 +33,7 @@ from meshd.node.requests.service_search import (
 from meshd.node.requests.services import unknown_service
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
+from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.services.replies import describe_end
 from meshd.scheduler.services.server import check_program_size
 from meshd.scheduler.services.service import Service
@@ -40,6 +41,7 @@ from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.service import (
     HEAD_BYTES_MAX,
+    NEVER_S,
     REQUEST_ID_MAX,
     ServiceCall,
     ServiceReply,
@@ -287,6 +289,12 @@ def _update(
     version = status.version if request.version is None else request.version
     call = replace(call, version=version, every_ns=round(every_s * SECOND))
     check_program_size(call.spec)
+    if request.is_dry_run:
+        changes = describe_changes(decode_spec(present.spec), spec, context.names.name_of)
+        if call.every_ns != status.every_ns:
+            before, after = map(_interval_text, (status.every_ns / SECOND, every_s))
+            changes.append(f"interval changed from {before} to {after}")
+        return _warned(replace(present, changes=tuple(changes)), *warnings)
     key = ("update", request.id)
     yield BlobsHeld(OwnerKind.DOWNLOAD, key, tuple(spec.cids))
     release = BlobsHeld(OwnerKind.DOWNLOAD, key, ())
@@ -297,6 +305,10 @@ def _update(
         raise
     yield release
     return _warned(replace(_report(context, exchange, reply), spec=present.spec), *warnings)
+
+
+def _interval_text(every_s: float) -> str:
+    return "never" if every_s == NEVER_S else f"{every_s:g} s"
 
 
 def _stop(

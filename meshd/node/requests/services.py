@@ -10,7 +10,7 @@ import msgspec
 from meshd.base.names import some_names
 from meshd.base.service_arguments import check_command
 from meshd.core import ServiceEnded, ServiceRequested, ServiceWanted
-from meshd.core.answers import RequestResult
+from meshd.core.answers import ChangesPlanned, RequestResult
 from meshd.core.operator_requests import AskService, StartService, StartStanding, StopService
 from meshd.core.service_calls import ServiceReported
 from meshd.node.requests.context import RequestContext
@@ -28,6 +28,7 @@ from meshd.node.requests.service_search import (
     advertisers_of,
     is_live,
 )
+from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.quorum_forecast import quorum_warnings
 from meshd.scheduler.services.replies import describe_end
@@ -90,9 +91,18 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         context.node.guarded.check_start(wanted, context.clock.now())
     else:
         warnings += retirement_warnings(context, "the service ends with it", None)
-    earlier = context.node.guarded.named(name)
+    if request.is_dry_run:
+        changes = describe_changes(None, spec, context.names.name_of)
+        return ChangesPlanned(tuple(changes), warnings=tuple(warnings))
+    return (yield from _begin(context, wanted, warnings))
+
+
+def _begin(
+    context: RequestContext, wanted: ServiceWanted, warnings: list[str]
+) -> Procedure[RequestResult]:
+    earlier = context.node.guarded.named(wanted.name)
     yield wanted
-    for group in context.node.guarded.named(name):
+    for group in context.node.guarded.named(wanted.name):
         if group not in earlier:
             return (yield from _await_guardians(context, group, warnings))
     return RequestResult(warnings=tuple(warnings))

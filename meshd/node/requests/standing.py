@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ from meshd.core import (
     StandingJobWanted,
     StandingResultsReleased,
 )
-from meshd.core.answers import RequestResult
+from meshd.core.answers import ChangesPlanned, RequestResult
 from meshd.core.operator_requests import (
     ReleaseStanding,
     RemoveStanding,
@@ -31,6 +31,7 @@ from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal
 from meshd.scheduler.placement.job_keys import check_keys
+from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
 from meshd.scheduler.standing.origin_rows import StandingJob
 from protocols.bounds import LETTER_BYTES_MAX
@@ -52,7 +53,8 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     warnings += check_name(request, "bad-job", "name for a standing job")
     if fault := _fault(request, len(data)):
         raise InputError("bad-job", fault)
-    kept = _check_replacement(context, request) if request.replaces else ()
+    is_running = request.replaces and not find_standing(context, name).has_ended
+    kept = _check_replacement(context, request) if is_running else ()
     members = context.node.cluster.directory.members
     known = tuple(node for node in (*request.nodes, *kept) if node in members)
     _check_releases(context, known, spec)
@@ -60,10 +62,12 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     if kept:
         names = some_names(sorted(map(context.names.name_of, kept)))
         warnings.append(f"the job's {len(kept):,} other nodes get this program too: {names}")
-    if request.replaces:
+    if is_running:
         warnings += [*_removal_warnings(context, request), *_version_warnings(context, name)]
-    else:
+    elif not request.replaces:
         _check_is_new(context, name)
+    if request.is_dry_run:
+        return ChangesPlanned(tuple(_changes(context, request, spec)), warnings=tuple(warnings))
     options = (request.takes_existing, request.removes_files, request.replaces)
     yield StandingJobWanted(name, data, request.pattern.rstrip("/"), request.nodes, *options)
     warnings += retirement_warnings(context, "no later result is collected", None)
@@ -108,6 +112,21 @@ def find_standing(
     return jobs[name]
 
 
+def _changes(context: RequestContext, request: StartStanding, spec: JobSpec) -> Iterator[str]:
+    """Describe what an admitted request changes."""
+    job = context.node.standing.jobs.get(request.name)
+    order = job.row.order if job else None
+    yield from describe_changes(order.spec if order else None, spec)
+    if order is None or order.pattern != request.pattern.rstrip("/"):
+        yield f"published set to {request.pattern}"
+    if request.removes_files != (order is not None and order.removes_files):
+        yield f"files are {'' if request.removes_files else 'no longer '}removed after their run"
+    if added := set(request.nodes).difference(job.members if job else ()):
+        yield f"nodes added: {some_names(sorted(map(context.names.name_of, added)))}"
+    if job and job.row.stopped:
+        yield "started again"
+
+
 def _removal_warnings(context: RequestContext, request: StartStanding) -> list[str]:
     """Warn if a replacement ends the removal of files, since the nodes' disks then fill."""
     order = find_standing(context, request.name).row.order
@@ -135,9 +154,8 @@ def _version_warnings(context: RequestContext, name: str) -> list[str]:
 def _check_is_new(context: RequestContext, name: str) -> None:
     jobs = context.node.standing.jobs
     if name in jobs:
-        advice = "give it a new program with --replace, or choose another name"
-        if jobs[name].row.stopped:
-            advice = "remove it with meshd standing rm, or choose another name"
+        change = "start it again" if jobs[name].row.stopped else "give it a new program"
+        advice = f"{change} with `meshd standing update` or --replace, or choose another name"
         raise MeshError("job-exists", f"a standing job {name} exists; {advice}")
     if len(jobs) >= STANDING_JOBS_MAX:
         message = f"this daemon has {STANDING_JOBS_MAX} standing jobs already"
@@ -149,7 +167,7 @@ def _check_replacement(context: RequestContext, request: StartStanding) -> tuple
     job = find_standing(context, request.name)
     order = job.row.order
     if job.row.stopped:
-        fault = "it has been stopped; remove it with meshd standing rm, and start it again"
+        fault = "it is still stopping; wait until it has stopped on all nodes, or remove it"
     elif request.pattern.rstrip("/") != order.pattern:
         fault = f"it runs on {order.pattern!r}; for other files, start another job"
     elif request.takes_existing and order.since:

@@ -39,6 +39,8 @@ class VersionRow(msgspec.Struct, frozen=True, array_like=True):
     """The version's job, without the values of its secrets."""
     changes: tuple[str, ...] = ()
     """The differences from the version before it, if that was known."""
+    is_rejected: bool = False
+    """Whether a node had rolled the version back by the time of the user's next command."""
 
     @property
     def key(self) -> str:
@@ -113,6 +115,13 @@ class VersionHistory:
         version = VersionRow(order.name, order.version, order.stamp, now, public, tuple(changes))
         self._writes[version.key] = msgpack.encode(version)
         self._keep(version)
+
+    def mark_rejected(self, name: str, number: int) -> None:
+        """Record that a node has rolled a version back, if that is the latest one on record."""
+        versions = self.versions.get(name, [])
+        if versions and versions[-1].number == number:
+            version = versions[-1] = msgspec.structs.replace(versions[-1], is_rejected=True)
+            self._writes[version.key] = msgpack.encode(version)
 
     def forget_versions(self, name: str) -> None:
         """Delete the history of a program that has been removed."""

@@ -181,22 +181,48 @@ class StandingOrigin:
 
     def _begin(self, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
         name = wanted.name
+        job = self.jobs.get(name)
+        if wanted.replaces and job and not job.row.stopped:
+            return self._replace(job, wanted, now)
         if wanted.replaces:
-            is_running = name in self.jobs and not self.jobs[name].row.stopped
             unknown = Note("unknown-job", {"job": name})
-            return self._replace(self.jobs[name], wanted, now) if is_running else [unknown]
-        if name in self.jobs or len(self.jobs) >= STANDING_JOBS_MAX:
-            return [Note("job-exists" if name in self.jobs else "standing-full", {"job": name})]
-        identity = identity_of(JobId(name), self._me, now)
+            return self._restart(job, wanted, now) if job and job.has_ended else [unknown]
+        if job or len(self.jobs) >= STANDING_JOBS_MAX:
+            return [Note("job-exists" if job else "standing-full", {"job": name})]
+        job = self.jobs[name] = StandingJob(name, StandingRow(self._first_order(wanted, now), now))
+        rows = self._enlist(job, wanted.nodes, now)
+        return [job.persist(), *rows, *self._collection.hold(job, now)]
+
+    def _first_order(self, wanted: StandingJobWanted, now: Instant) -> StandingOrder:
+        identity = identity_of(JobId(wanted.name), self._me, now)
         since = 0 if wanted.takes_existing else now
         spec = job_specs.decode(wanted.spec)
-        order = StandingOrder(identity, wanted.pattern, since, spec, 1, wanted.removes_files)
-        job = self.jobs[name] = StandingJob(name, StandingRow(order, now))
-        job.members = {node: MemberProgress(MemberRow(name, node)) for node in wanted.nodes}
+        return StandingOrder(identity, wanted.pattern, since, spec, 1, wanted.removes_files)
+
+    def _enlist(self, job: StandingJob, nodes: tuple[NodeId, ...], now: Instant) -> list[Effect]:
+        """Make some nodes the only members of a job, and schedule their orders."""
+        job.members = {node: MemberProgress(MemberRow(job.name, node)) for node in nodes}
         for member in job.members.values():
             self.retries.add(member, now)
-        rows = [job.persist(), *(member.persist() for member in job.members.values())]
-        return [*rows, *self._collection.hold(job, now)]
+        return [member.persist() for member in job.members.values()]
+
+    def _restart(self, job: StandingJob, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
+        """Start a job that has ended again, and go on numbering its results and versions.
+
+        It gets a new identity, so that no delayed stop of the earlier one can end it.
+        """
+        deletions = [self._dismiss(member) for member in job.members.values()]
+        order = replace(self._first_order(wanted, now), version=job.row.order.version + 1)
+        job.row = replace(job.row, stopped=False)
+        rows = self._enlist(job, wanted.nodes, now)
+        return [*deletions, *rows, *self._collection.set_order(job, order)]
+
+    def _dismiss(self, member: MemberProgress) -> Persist:
+        """End all work for a member, and return the deletion of its row."""
+        self._fetching.pop(member, None)
+        self._confirm_at.pop(member, None)
+        self.retries.remove(member)
+        return Persist(member.key, None)
 
     def _replace(self, job: StandingJob, wanted: StandingJobWanted, now: Instant) -> list[Effect]:
         """Give a job a new program, and any new nodes. An unchanged program keeps its version."""
@@ -241,10 +267,7 @@ class StandingOrigin:
         keys = [STANDING_JOB_ROW.prefix + job.name, *(each.key for each in job.results.values())]
         effects: list[Effect] = [Persist(key, None) for key in keys]
         for node, member in job.members.items():
-            self._fetching.pop(member, None)
-            self._confirm_at.pop(member, None)
-            self.retries.remove(member)
-            effects.append(Persist(member.key, None))
+            effects.append(self._dismiss(member))
             effects.append(self._courier.send(node, StandingStop(job.row.order.job, True), now))
         return persist_first(effects)
 

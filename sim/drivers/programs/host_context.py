@@ -49,6 +49,8 @@ class HostContexts:
             return host.local_time(world.now)
 
         failures = RestoreFailures(driver)
+        owners = Owners(home, failures)
+        owners.restore()
         return DaemonContext(
             home=home,
             config=_config_of(host),
@@ -62,7 +64,7 @@ class HostContexts:
             names=NodeNames(host.id, driver.node.router, driver.node.cluster),
             listeners=_FixedAddresses((host.address,)),
             restore_failures=failures,
-            owners=Owners(home, failures),
+            owners=owners,
             blobs=host.blobs,
             check_space=lambda size: None,  # For a scenario's own work, only blobs fill a disk.
             recorder=None,

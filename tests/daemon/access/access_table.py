@@ -111,7 +111,9 @@ _REQUESTS = {
         "POST /v1/jobs",
         "POST /v1/jobs/run",
         "POST /v1/services",
+        "POST /v1/services/check",
         "POST /v1/standing",
+        "POST /v1/standing/check",
         "POST /v1/executors",
         "POST /v1/served",
         "POST /v1/served/check",
@@ -151,7 +153,11 @@ _REQUESTS = {
         "POST /v1/served/{model}/frames",
         "POST /v1/served/{model}/stop",
     ),
-    "manage work": ("POST /v1/jobs/{job}/retry", "POST /v1/services/{service}/update"),
+    "manage work": (
+        "POST /v1/jobs/{job}/retry",
+        "POST /v1/services/{service}/update",
+        "POST /v1/services/{service}/check",
+    ),
     "": (
         "GET /v1/watches",
         "POST /v1/watches",

@@ -29,6 +29,21 @@ class ApiError(msgspec.Struct):
     """A stable `code` for programs, and a `message` for people."""
 
 
+ProjectName: TypeAlias = Annotated[str, Meta(max_length=128)]
+"""The name of the project whose table describes some lasting work, or an empty string for none."""
+
+
+class PlannedChanges(msgspec.Struct):
+    """The answer to a dry run that has passed all checks. Nothing has been changed."""
+
+    changes: list[str]
+    """The differences that the request would make, in words; empty if there are none."""
+    warnings: list[str]
+    """Warnings for the user."""
+    other_nodes: list[str] = []
+    """Names of the nodes of a standing job that the request does not mean, and cannot remove."""
+
+
 class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An empty request body. Every other request record extends this one."""
 

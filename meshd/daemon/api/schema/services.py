@@ -11,7 +11,8 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema import JsonObject, Request
-from protocols.bounds import GUARDIANS_MAX, TEXT_MAX
+from meshd.daemon.api.schema.base import ProjectName
+from protocols.bounds import GUARDIANS_MAX, TEXT_MAX, Count
 
 
 class StartServiceRequest(Request, frozen=True):
@@ -33,6 +34,15 @@ class StartServiceRequest(Request, frozen=True):
     """
     state: str | None = None
     """Content id of an uploaded blob that is the first state. It carries no request ids."""
+    project: ProjectName = ""
+    """Name of the project whose table describes it, which `meshd apply --prune` looks for."""
+
+
+class CheckServiceRequest(StartServiceRequest, frozen=True):
+    """A dry run of the request that starts a service."""
+
+    blob_sizes: dict[str, Count] = msgspec.field(default_factory=dict)
+    """The size in bytes of each blob that has not been uploaded, by content id."""
 
 
 class ServiceProgram(msgspec.Struct):
@@ -55,6 +65,17 @@ class UpdateServiceRequest(Request, frozen=True):
     """Makes the update conditional: it is refused unless the service has had this many before."""
     wait_s: float = 180.0
     """Maximum time to wait. An update that times out may still take effect."""
+    project: ProjectName = ""
+    """Name of the project whose table describes it; empty to keep the present one. With a name, an
+    update that changes nothing else takes no trial turn.
+    """
+
+
+class CheckServiceUpdateRequest(UpdateServiceRequest, frozen=True):
+    """A dry run of an update, which makes every check but the trial turn."""
+
+    blob_sizes: dict[str, Count] = msgspec.field(default_factory=dict)
+    """The size in bytes of each blob that has not been uploaded, by content id."""
 
 
 class ServiceStateRequest(Request, frozen=True):
@@ -131,6 +152,12 @@ class ServiceSummary(msgspec.Struct):
     """Age of the oldest remembered id; null if there is none, or if that is unknown."""
     limitation: str = ""
     """Limits that a leader of release 0.10.0 has while it does not know a guardian; else empty."""
+    project: str = ""
+    """Name of the project whose table has last described it at this daemon; empty if none has."""
+    guardians_wanted: int = 1
+    """Number of nodes that are to replicate the state. If this daemon has no copy of the service,
+    it is the number that do.
+    """
 
 
 class ServiceTenure(msgspec.Struct):
@@ -164,6 +191,10 @@ class ServiceDetail(ServiceSummary, kw_only=True):
     """
     warnings: list[str] = []
     """Warnings for the user."""
+    program: str | None = None
+    """The command of a turn. Only the request to show a service has it, if a leader is in reach."""
+    program_hash: str | None = None
+    """A hash of the program's command, files and packages; null if `program` is null."""
 
 
 class AskServiceRequest(Request, frozen=True):

@@ -7,8 +7,9 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from meshd.daemon.api.schema.base import JsonObject, NonEmpty, Request
+from meshd.daemon.api.schema.base import JsonObject, NonEmpty, ProjectName, Request
 from meshd.daemon.api.schema.health import NodeProblem
+from protocols.bounds import Count
 
 
 class StartStandingRequest(Request, frozen=True):
@@ -27,7 +28,18 @@ class StartStandingRequest(Request, frozen=True):
     remove_files: bool = False
     """Whether each node removes a file once it has a result, and no other job there needs it."""
     replace: bool = False
-    """Whether this is a new program for the running job of that name, with the same pattern."""
+    """Whether this is a new program for the job of that name. A running job keeps its pattern. One
+    that has stopped on all nodes starts again as a new job would, but keeps its results.
+    """
+    project: ProjectName = ""
+    """Name of the project whose table describes it, which `meshd apply --prune` looks for."""
+
+
+class CheckStandingRequest(StartStandingRequest, frozen=True):
+    """A dry run of the request that starts or replaces a standing job."""
+
+    blob_sizes: dict[str, Count] = msgspec.field(default_factory=dict)
+    """The size in bytes of each blob that has not been uploaded, by content id."""
 
 
 class StandingNode(msgspec.Struct):
@@ -86,6 +98,14 @@ class StandingSummary(msgspec.Struct):
     """Id of the user who started it with a token; null for the daemon's owner."""
     user_name: str | None
     """The name that the user's token carries; null if it has none."""
+    program: str
+    """The command or the kind of model of the latest version."""
+    program_hash: str
+    """A hash of that version's command, files and model."""
+    existing: bool
+    """Whether the job also runs on the files that were published before its start."""
+    project: str = ""
+    """Name of the project whose table has last described it at this daemon; empty if none has."""
     warnings: list[str] = []
     """Warnings for the user. Only the answer to the start has any."""
 
