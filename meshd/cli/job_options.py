@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import dataclass, is_dataclass
 from functools import wraps
 from inspect import Signature, signature
-from typing import Annotated, Any, get_type_hints
+from typing import Annotated, Any
 
 import typer
 
@@ -14,6 +14,7 @@ from meshd.cli.job import (
     JobId,
     Reuse,
 )
+from meshd.client.options.groups import assemble, options_of
 from meshd.client.options.program import NodeOptions, checked_keys
 from protocols.errors import InputError
 from protocols.jobspec import DEFAULT_PRIORITY
@@ -153,17 +154,16 @@ def with_option_groups(command: Callable[..., None]) -> Callable[..., None]:
             parameters.append(parameter)
             continue
         groups[name] = parameter.annotation
-        types = get_type_hints(groups[name], include_extras=True)
         parameters += [
-            parameter.replace(name=each.name, default=each.default, annotation=types[each.name])
-            for each in fields(groups[name])
+            parameter.replace(name=each.name, default=each.default, annotation=each.annotation)
+            for each in options_of(groups[name])
         ]
+    own = signature(command).parameters.keys() - groups.keys()
 
     @wraps(command)
     def grouped(**options: Any) -> None:
-        for name, group in groups.items():
-            options[name] = group(*(options.pop(each.name) for each in fields(group)))
-        command(**options)
+        assembled = {name: assemble(group, options) for name, group in groups.items()}
+        command(**{name: options[name] for name in own}, **assembled)
 
     grouped.__signature__ = Signature(parameters)  # type: ignore[attr-defined]
     return grouped

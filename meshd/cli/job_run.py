@@ -40,6 +40,7 @@ from meshd.client.options.program import (
     Texts,
     naming_options,
     program_keys,
+    time_limit_warnings,
 )
 from meshd.client.published import held_file_finder
 from meshd.host.adapters.terminal import print_bytes, print_status, print_warning, working
@@ -47,7 +48,6 @@ from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.split_input import count_text_lines
-from protocols.bounds import DEADLINE_S_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
 
 Completion = Callable[[BuiltJob], None] | None
@@ -180,12 +180,6 @@ def follow_job(
         _await(client, accepted["job"], live=live, json=json)
 
 
-def warn_of_time_limit(keys: dict[str, Any]) -> None:
-    """Warn if a job's deadline, which the options also give to its shards, is too long for them."""
-    if WORK_S_MAX < keys["deadline_s"] <= DEADLINE_S_MAX:
-        print_warning(f"a shard may run for only {WORK_S_MAX // 86_400} days")
-
-
 def _submit_stdin(
     client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
 ) -> tuple[dict[str, Any], bool]:
@@ -210,7 +204,8 @@ def _submit(
     client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
 ) -> tuple[dict[str, Any], bool]:
     """Submit a job with these keys, and return the daemon's answer and whether output is live."""
-    warn_of_time_limit(keys)
+    for warning in time_limit_warnings(keys):
+        print_warning(warning)
     title = Path((keys["command"] or [keys["image"]])[0]).name[:128]
     parsed = check_job(ParsedDocument(keys), Path(), "the job", title)
     if complete is None:

@@ -166,6 +166,9 @@ JOB_FAILED = 6
 TIMED_OUT = 7
 """Exit code for a timeout."""
 
+NEEDS_ATTENTION = 8
+"""Exit code when a mesh differs from a project in a way that only a person can resolve."""
+
 INTERRUPTED = 130
 """Exit code after Ctrl-C, by the shell convention of 128 plus the signal number."""
 
@@ -191,18 +194,19 @@ def exit_code(error: MeshError) -> int:
     return USAGE if isinstance(error, InputError) else FAILED
 
 
-def print_error(error: MeshError, json: bool) -> int:
+def print_error(error: MeshError, json: bool, *, by_line: bool = False) -> int:
     """Print an error on stderr and return its exit code.
 
     With `json`, the error is also printed on stdout as a JSON object. The message takes one line,
-    except that an invalid job file or scenario gets one line for each mistake, and a failed job
-    keeps the lines of its program's error.
+    except that an invalid file, or any error with `by_line`, gets one line for each mistake. A
+    failed job keeps the lines of its program's error.
     """
     text = f"meshd: {error.message} [{error.code}]"
     if error.code == "job-failed":
         print_status(*text.expandtabs().splitlines())
     else:
-        lines = text.split("\n") if error.code in ("bad-job-file", "bad-scenario") else [text]
+        by_line = by_line or error.code in ("bad-job-file", "bad-project", "bad-scenario")
+        lines = text.split("\n") if by_line else [text]
         print_status(*(" ".join(line.split()) for line in lines))
     if json:
         print_json({"error": {"code": error.code, "message": error.message}})
@@ -289,6 +293,23 @@ def print_records(
         print_json(records)
     else:
         print_table(*tabulate(records, columns), empty, spare)
+
+
+def print_own_work(records: list[Any], columns: Columns, scope: str, *, json: bool = False) -> None:
+    """Print a listing that does not cover the whole mesh, and say so.
+
+    Args:
+        scope: What it covers, such as "services that this daemon has started".
+    """
+    print_records(records, columns, f"there are no {scope}; other daemons may have some", json=json)
+    if records and not json:
+        print_status(f"these are only the {scope}")
+
+
+def program_fields(record: Mapping[str, Any]) -> list[tuple[str, object]]:
+    """Return the fields with which `show` names the program of lasting work, as far as known."""
+    fields = {"program": "program", "program hash": "program_hash", "project": "project"}
+    return [(label, record[key]) for label, key in fields.items() if record.get(key)]
 
 
 def table_lines(

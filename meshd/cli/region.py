@@ -18,6 +18,7 @@ from meshd.cli.output import (
     print_records,
 )
 from meshd.client.connection import Client
+from meshd.client.options.place import PLACE_HELP, Heading, Radius, Speed
 from meshd.host.adapters.region_files import read_outline
 from meshd.host.adapters.terminal import (
     print_json,
@@ -32,12 +33,6 @@ if TYPE_CHECKING:
     from meshd.orbits.sky.sky import Sky
     from meshd.queries.region_capacity import Fleet
 
-PLACE_HELP = (
-    "A continent, an ocean, a country, sunlit, a GeoJSON file, a city, or LAT,LON such as "
-    "50.1,-20.3 or 33.9S,18.4E."
-)
-"""Help text shared by the PLACE argument and the `--region` option."""
-
 LATTICE_ROWS_SHOWN = 10
 """Number of current passes, and of upcoming ones, in the table for a lattice or a large
 region. --json has all."""
@@ -49,21 +44,6 @@ _BASES = {
 }
 """Describes each source of the figures on slots."""
 
-Radius = Annotated[
-    float,
-    typer.Option(
-        "--radius-km", help="Distance from the point or the outline that counts as inside, in km."
-    ),
-]
-Speed = Annotated[
-    float, typer.Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
-]
-Heading = Annotated[
-    float,
-    typer.Option(
-        "--heading-deg", help="Heading of a moving place, in degrees clockwise from north."
-    ),
-]
 Span = Annotated[
     str, typer.Option("--for", help="Period for which passes are listed, such as 10m or 2h.")
 ]

@@ -14,9 +14,9 @@ import typer
 
 from meshd.base.units import parse_mebibytes
 from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
-from meshd.cli.region import Heading, Speed
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, served_path
+from meshd.client.options.place import Heading, Speed
 from meshd.client.options.program import OperatorName, naming_options
 from meshd.client.upload import upload
 from meshd.host.adapters.region_files import read_outline

@@ -24,7 +24,9 @@ from meshd.cli.output import (
     print_chunks,
     print_fields,
     print_outcome,
+    print_own_work,
     print_records,
+    program_fields,
     user_column,
 )
 from meshd.client.connection import Client
@@ -99,8 +101,7 @@ def ls(home: Home = None, json: Json = False) -> None:
         "LONGEST GAP": lambda row: format_ms(row["gap_ms_max"], 0),
         "STATE": _brief,
     }
-    empty = "no services; start one with: meshd service run NAME -- COMMAND"
-    print_records(rows, columns, empty, json=json)
+    print_own_work(rows, columns, "services that this daemon has started or guards", json=json)
     for row in () if json else rows:
         if row["code"] == "wall-limit" and row["message"]:
             print_warning(f"{row['service']}: {row['message']}")
@@ -145,6 +146,7 @@ def show(name: Address, home: Home = None, json: Json = False) -> None:
         [
             ("service", f"{name} ({answer['kind']}), {schedule}"),
             ("status", ": ".join(filter(None, (answer["status"], reason)))),
+            *program_fields(answer),
             ("turns", answer["turns"]),
             *([("updates", answer["updates"])] if answer.get("updates") else ()),
             ("state", _brief(answer) or answer["state"]),

@@ -10,89 +10,47 @@ from typing import Annotated, Any
 import typer
 
 from meshd.cli.job_options import with_option_groups
-from meshd.cli.job_run import warn_of_time_limit
 from meshd.cli.output import (
     Columns,
     Home,
     Json,
     format_bytes,
     format_count,
+    print_fields,
     print_outcome,
-    print_records,
+    print_own_work,
     print_result,
     print_table,
+    program_fields,
     tabulate,
     user_column,
 )
 from meshd.cli.problems import describe_problem
+from meshd.cli.project_tables import ProjectFolder, describe
 from meshd.client.connection import Client
-from meshd.client.options.completion import complete_node
 from meshd.client.options.program import (
-    OPTION_OF_KEY,
     Command,
-    ContainerOptions,
-    ShardOptions,
-    naming_options,
-    program_keys,
 )
+from meshd.client.options.standing import StandingOptions
+from meshd.client.project.described import DescribedWork
+from meshd.client.project.standing_item import StandingRequest
 from meshd.client.standing import (
     ABSENCES,
-    build_standing,
     follow_results,
     standing_path,
-    start_standing,
 )
-from meshd.host.adapters.terminal import print_json, print_line, print_warning
-from protocols.errors import InputError
+from meshd.host.adapters.terminal import print_json, print_line, print_warning, working
 
 LACK_OF_ROOM = ("store-full", "disk-full", "sink-full")
 """The codes with which the submitter cannot collect a node's results, because it is full itself."""
 
-STANDING_OPTION_OF_KEY = OPTION_OF_KEY | {
-    "deadline_s": "--time-limit",
-    "limits.wall_s": "--time-limit",
-    "model": "--model",
-}
-"""The option of `meshd standing run` that sets each key of a job file."""
-
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the standing job.")]
-Pattern = Annotated[
-    str,
-    typer.Option(
-        "--published", metavar="PATTERN", help="Names of the files to run on, such as 'images/*'."
-    ),
-]
-Nodes = Annotated[
-    list[str],
-    typer.Option(
-        "--on",
-        help="Node that runs the job, or a pattern of names such as 'sat-*'. Can be repeated.",
-        autocompletion=complete_node,
-    ),
-]
-Existing = Annotated[
-    bool, typer.Option("--existing", help="Include the files that are already published.")
-]
-RemoveFiles = Annotated[
-    bool,
-    typer.Option(
-        "--remove-files",
-        help="Remove each file from its node once it has a result, and no other job needs it.",
-    ),
-]
 Replace = Annotated[
     bool,
     typer.Option(
         "--replace",
-        help="Give the running job of this name a new program. No file is missed or repeated.",
+        help="Act as `meshd standing update` does.",
     ),
-]
-Model = Annotated[
-    Path | None,
-    typer.Option("--model", help="ONNX model (.onnx) or WebAssembly module to run on each file."),
-]
-TimeLimit = Annotated[
-    str, typer.Option("--time-limit", help="Time limit for one run, such as 90s or 5m.")
 ]
 Folder = Annotated[
     Path | None,
@@ -113,18 +71,13 @@ Count = Annotated[int | None, typer.Option("--count", min=1, help="Exit after th
 
 @with_option_groups
 def run(
+    context: typer.Context,
     name: Name,
-    pattern: Pattern,
-    nodes: Nodes,
     command: Command = None,
-    existing: Existing = False,
-    remove_files: RemoveFiles = False,
     replace: Replace = False,
+    project: ProjectFolder = None,
     *,
-    container: ContainerOptions,
-    model: Model = None,
-    shard: ShardOptions,
-    time_limit: TimeLimit = "10m",
+    options: StandingOptions,
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -134,24 +87,43 @@ def run(
     reads the file from stdin, and its name from $MESHD_FILE. If it creates out/.urgent, its result
     travels before the others.
 
+    Without a program, the table tool.meshd.standing.NAME of pyproject.toml describes the job. Its
+    keys are `program` and the long options below, which override them.
+
     Example: meshd standing run sizes --published 'images/*' --on 'sat-*' -- wc -c
     """
-    if not command and model is None and container.image is None:
-        raise InputError("usage", "give a command after a double dash, an --image or a --model")
-    keys = shard.to_keys(time_limit) | container.to_keys()
-    if model:
-        kind = "onnx" if model.suffix == ".onnx" else "wasm"
-        keys |= {"kind": kind, "model": str(model), "command": command or []}
-    else:
-        keys |= program_keys(command, container.image, shard.file)
-    client = Client(home)
-    client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-    options = {"remove_files": remove_files, "replace": replace}
-    with naming_options(keys, STANDING_OPTION_OF_KEY):
-        warn_of_time_limit(keys)
-        job = build_standing(keys, name, print_warning)
-        answer = start_standing(client, name, job, pattern, nodes, existing, **options)
-    _print_start(answer, json)
+    work = describe(context, "standing", DescribedWork(name, command or [], options), project)
+    _print_start(_order(Client(home), work, replace=replace), json)
+
+
+@with_option_groups
+def update(
+    context: typer.Context,
+    name: Name,
+    command: Command = None,
+    project: ProjectFolder = None,
+    *,
+    options: StandingOptions,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Give a standing job a new program, and keep its results.
+
+    Give all options again, or no program to read the table in pyproject.toml. A running job keeps
+    its pattern and its present nodes, and no file is missed or repeated. A job that has stopped on
+    all nodes starts again as a new one would.
+
+    Example: meshd standing update sizes --published 'images/*' --on 'sat-*' -- wc -l
+    """
+    work = describe(context, "standing", DescribedWork(name, command or [], options), project)
+    _print_start(_order(Client(home), work, replace=True), json)
+
+
+def _order(
+    client: Client, work: DescribedWork[StandingOptions], *, replace: bool
+) -> dict[str, Any]:
+    with working(f"sending {work.name}"):
+        return StandingRequest.from_work(client, work, print_warning).order(replace=replace)
 
 
 def _print_start(answer: dict[str, Any], json: bool) -> None:
@@ -179,7 +151,7 @@ def ls(home: Home = None, json: Json = False) -> None:
         "FAILED": "failed",
         "NODES": _states,
     }
-    print_records(rows, columns, "no standing jobs; start one with: meshd standing run", json=json)
+    print_own_work(rows, columns, "standing jobs that were started on this daemon", json=json)
 
 
 def _states(row: dict[str, Any]) -> str:
@@ -197,6 +169,9 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
     answer = Client(home).get(standing_path(name))
     if json:
         return print_json(answer)
+    fields = {key: answer[key] for key in ("name", "status", "version")}
+    print_fields([*fields.items(), ("files", answer["pattern"]), *program_fields(answer)])
+    print_line("")
     columns: Columns = {
         "NODE": "node_name",
         "STATE": "state",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import re
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator
 from fnmatch import fnmatchcase
 from itertools import chain, count
 from pathlib import Path
@@ -15,7 +15,6 @@ from urllib.parse import quote
 from meshd.base.intake.documents import ParsedDocument
 from meshd.client.connection import Client
 from meshd.client.out_files import save_archive
-from meshd.client.upload import upload
 from meshd.host.adapters.atomic_file import fsync_path, replacing_file, unwritable_error
 from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.jobfiles.build import BuiltJob, build
@@ -44,37 +43,23 @@ def standing_path(name: str, more: str = "") -> str:
     return f"/v1/standing/{quote(name, safe='') or '-'}{more}"
 
 
-def build_standing(keys: dict[str, Any], name: str, warn: Callable[[str], None]) -> BuiltJob:
+def build_standing(
+    keys: dict[str, Any], name: str, folder: Path, warn: Callable[[str], None]
+) -> BuiltJob:
     """Build a standing job's program from the keys of a job file that names no input.
 
     The keys are checked as those of a job with one published file, because a model needs an input.
     """
     if keys.get("partial"):
         raise InputError("bad-job", "a standing job takes each file by itself: remove 'partial'")
-    parsed = check_job(ParsedDocument(keys | {"published": "*"}), Path.cwd(), "the job", name)
+    parsed = check_job(
+        ParsedDocument(keys | {"published": "*"}), folder.absolute(), "the job", name
+    )
     for warning in parsed.warnings:
         warn(warning)
     job = build(parsed, find=lambda *_: FoundFiles([HeldFile("", cid_of(b""), 0, "any")]))
     job.spec["shards"] = [{"command": shard["command"]} for shard in job.spec["shards"]]
     return job
-
-
-def start_standing(
-    client: Client,
-    name: str,
-    job: BuiltJob,
-    pattern: str,
-    nodes: Iterable[str],
-    existing: bool,
-    *,
-    remove_files: bool = False,
-    replace: bool = False,
-) -> dict[str, Any]:
-    """Upload a program's files, start a standing job, and return its `StandingSummary` record."""
-    upload(client, job.blobs)
-    body = {"name": name, "pattern": pattern, "nodes": list(nodes), "existing": existing}
-    body |= {"remove_files": remove_files, "replace": replace}
-    return dict(client.post("/v1/standing", spec=job.spec, **body))
 
 
 def follow_results(

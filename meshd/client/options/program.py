@@ -20,7 +20,7 @@ from meshd.base.units import parse_mebibytes, parse_seconds
 from meshd.client.options.completion import complete_node
 from meshd.host.jobfiles.schema import Job
 from meshd.host.jobfiles.validate import setting_faults, work_faults
-from protocols.bounds import SLOTS_MAX, WORK_S_MAX
+from protocols.bounds import DEADLINE_S_MAX, SLOTS_MAX, WORK_S_MAX
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import RETRIES, SHM_MB, Limits
 
@@ -116,6 +116,15 @@ Files = Annotated[
         "--file",
         "-f",
         help="File or folder to upload into the command's working directory. Can be repeated.",
+    ),
+]
+Exclusions = Annotated[
+    Texts,
+    typer.Option(
+        "--exclude",
+        metavar="PATTERN",
+        help="Files or folders not to send, written as in .gitignore, such as 'tests/' or '*.csv'. "
+        "Can be repeated.",
     ),
 ]
 Variables = Annotated[
@@ -260,10 +269,12 @@ class NodeOptions:
         return {"nodes": self.node or [], "labels": self.label or [], "operator": self.operator}
 
 
-def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, Any]:
+def program_keys(
+    command: Texts, image: str | None, files: Texts, folder: Path = Path()
+) -> dict[str, Any]:
     """Return the keys of a job file for a command and its files.
 
-    A program that is given as ./PROGRAM is one of the files.
+    A program that is given as ./PROGRAM, and is in `folder`, is one of the files.
 
     Raises:
         InputError: "usage" if there is neither a command nor an image.
@@ -271,8 +282,14 @@ def program_keys(command: Texts, image: str | None, files: Texts) -> dict[str, A
     if not command and image is None:
         raise InputError("usage", "give a command after a double dash, or an --image")
     words = command or []
-    own = [name for name in words[:1] if name.startswith("./") and Path(name).is_file()]
+    own = [name for name in words[:1] if name.startswith("./") and (folder / name).is_file()]
     return {"command": words, "files": [*(files or ()), *own]}
+
+
+def time_limit_warnings(keys: dict[str, Any]) -> Iterator[str]:
+    """Yield a warning if a job's deadline, which its shards get too, is too long for them."""
+    if WORK_S_MAX < keys["deadline_s"] <= DEADLINE_S_MAX:
+        yield f"a shard may run for only {WORK_S_MAX // 86_400} days"
 
 
 def checked_keys(**keys: Any) -> dict[str, Any]:

@@ -100,9 +100,9 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
 def _begin(
     context: RequestContext, wanted: ServiceWanted, warnings: list[str]
 ) -> Procedure[RequestResult]:
-    earlier = context.node.guarded.named(wanted.name)
+    earlier = context.node.guarded.named(wanted.service)
     yield wanted
-    for group in context.node.guarded.named(wanted.name):
+    for group in context.node.guarded.named(wanted.service):
         if group not in earlier:
             return (yield from _await_guardians(context, group, warnings))
     return RequestResult(warnings=tuple(warnings))

@@ -1,0 +1,49 @@
+"""Lets the commands `run` and `update` read their work from a table of pyproject.toml."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from meshd.client.options.groups import Group
+from meshd.client.project.described import DescribedWork
+from meshd.client.project.file import ProjectFile, WorkKind, has_table
+
+ProjectFolder = Annotated[
+    Path | None,
+    typer.Option(
+        "--project",
+        metavar="FOLDER",
+        help="Folder whose pyproject.toml describes the program. Paths are relative to it. "
+        "Default: the current folder, if no program is given.",
+    ),
+]
+
+
+def describe(
+    context: typer.Context, kind: WorkKind, typed: DescribedWork[Group], project: Path | None
+) -> DescribedWork[Group]:
+    """Return the work of a command: as it was typed, or from its table with the typed options."""
+    if project is None and (typed.program or not has_table(Path(), kind, typed.name)):
+        return typed
+    file = ProjectFile.from_folder(project or Path())
+    given = {each.name: _value(context, each) for each in given_options(context)}
+    return DescribedWork.from_table(file, kind, typed.name, given, typed.program)
+
+
+def given_options(context: typer.Context) -> list[Any]:
+    """Return the parameters that are on the command line, even if with their default values."""
+    sources = (
+        (each, context.get_parameter_source(str(each.name))) for each in context.command.params
+    )
+    return [each for each, source in sources if source and source.name == "COMMANDLINE"]
+
+
+def _value(context: typer.Context, option: Any) -> Any:
+    """Return an option's value in the type that its command gets."""
+    value = context.params[option.name]
+    if option.multiple:
+        return list(value)
+    return Path(value) if option.type.name == "path" else value

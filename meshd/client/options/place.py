@@ -1,0 +1,32 @@
+"""The options that describe a place on the ground, which may move."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+EVERYWHERE = "everywhere"
+"""Value of `--region` that confines work to no place."""
+
+PLACE_HELP = (
+    "A continent, an ocean, a country, sunlit, a GeoJSON file, a city, or LAT,LON such as "
+    "50.1,-20.3 or 33.9S,18.4E."
+)
+"""Help text shared by the PLACE argument and the `--region` option."""
+
+Radius = Annotated[
+    float,
+    typer.Option(
+        "--radius-km", help="Distance from the point or the outline that counts as inside, in km."
+    ),
+]
+Speed = Annotated[
+    float, typer.Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
+]
+Heading = Annotated[
+    float,
+    typer.Option(
+        "--heading-deg", help="Heading of a moving place, in degrees clockwise from north."
+    ),
+]

@@ -1,0 +1,72 @@
+"""The options that describe a standing job."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshd.client.options.completion import complete_node
+from meshd.client.options.program import (
+    OPTION_OF_KEY,
+    ContainerOptions,
+    Exclusions,
+    ShardOptions,
+    Texts,
+)
+
+STANDING_OPTION_OF_KEY = OPTION_OF_KEY | {
+    "deadline_s": "--time-limit",
+    "limits.wall_s": "--time-limit",
+    "model": "--model",
+}
+"""The option of `meshd standing run` that sets each key of a job file."""
+
+Pattern = Annotated[
+    str | None,
+    typer.Option(
+        "--published", metavar="PATTERN", help="Names of the files to run on, such as 'images/*'."
+    ),
+]
+Nodes = Annotated[
+    Texts,
+    typer.Option(
+        "--on",
+        help="Node that runs the job, or a pattern of names such as 'sat-*'. Can be repeated.",
+        autocompletion=complete_node,
+    ),
+]
+Existing = Annotated[
+    bool, typer.Option("--existing", help="Include the files that are already published.")
+]
+RemoveFiles = Annotated[
+    bool,
+    typer.Option(
+        "--remove-files",
+        help="Remove each file from its node once it has a result, and no other job needs it.",
+    ),
+]
+Model = Annotated[
+    Path | None,
+    typer.Option("--model", help="ONNX model (.onnx) or WebAssembly module to run on each file."),
+]
+TimeLimit = Annotated[
+    str, typer.Option("--time-limit", help="Time limit for one run, such as 90s or 5m.")
+]
+
+
+@dataclass(frozen=True, kw_only=True)
+class StandingOptions:
+    """The options of `meshd standing run` that are also the keys of a standing job's table."""
+
+    pattern: Pattern = None
+    nodes: Nodes = None
+    existing: Existing = False
+    remove_files: RemoveFiles = False
+    container: ContainerOptions
+    model: Model = None
+    shard: ShardOptions
+    exclude: Exclusions = None
+    time_limit: TimeLimit = "10m"

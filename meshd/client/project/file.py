@@ -1,0 +1,176 @@
+"""Reads the tables `[tool.meshd.KIND.NAME]` of a pyproject.toml, and checks their keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from types import GenericAlias
+from typing import Annotated, Any, Literal, TypeAlias, get_args
+
+import msgspec
+from msgspec import Meta
+
+from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
+from meshd.base.intake.key_faults import KeyFault, dotted, fields_of, shape_faults
+from meshd.base.names import did_you_mean, nearest
+from meshd.base.program_styles import Library
+from meshd.host.adapters.user_files import read_user_settings
+from protocols.errors import InputError
+
+PROJECT_FILE = "pyproject.toml"
+"""Name of the file that describes a Python project."""
+
+WorkKind: TypeAlias = Literal["service", "model", "standing", "resident"]
+"""A kind of lasting work, by the name of its command and of its tables."""
+
+KINDS: tuple[WorkKind, ...] = get_args(WorkKind)
+"""The kinds in the order in which they start, which puts those that programs ask first."""
+
+_OWN = ("tool", "meshd")
+"""The path of the table that has a table for each kind."""
+
+KeyText: TypeAlias = Annotated[str, Meta(min_length=1, description="a valid value")]
+KeyTexts: TypeAlias = KeyText | tuple[KeyText, ...]
+VariableName: TypeAlias = Annotated[
+    str, Meta(pattern=r"\A[A-Za-z_][A-Za-z0-9_]*\Z", description="the name of a variable")
+]
+
+
+class ResidentKeys(msgspec.Struct, forbid_unknown_fields=True, rename="kebab"):
+    """The keys of one program, which are `program` and long options of `meshd resident run`."""
+
+    program: KeyTexts | None = None
+    on: KeyTexts = ()
+    file: KeyTexts = ()
+    exclude: KeyTexts = ()
+    requirements: KeyTexts = msgspec.field(default=(), name="with")
+    env: dict[VariableName, str | int] = {}
+    secret: VariableName | tuple[VariableName, ...] = ()
+    port: KeyTexts = ()
+    service: KeyTexts = ()
+    healthy_after: str | float = ""
+    watchdog: str | float = ""
+    memory: str | int = ""
+    folder_size: str | int = ""
+    library: Library | None = None
+    image: KeyText | None = None
+    user: str | int = ""
+    entrypoint: str | tuple[str, ...] = ""
+    shm_size: str | int = ""
+    network: Literal["host", "none"] | None = None
+
+
+@dataclass(frozen=True)
+class ProjectTable:
+    """The table of one item of lasting work, whose keys have valid names and types."""
+
+    kind: WorkKind
+    name: str
+    document: ParsedDocument
+    keys: dict[str, Any]
+
+    @property
+    def place(self) -> tuple[str, ...]:
+        """The path of the table in its file."""
+        return (*_OWN, self.kind, self.name)
+
+    def located(self, key: str, message: str) -> str:
+        """Return a message that begins with the file, line and path of a key, or of the table."""
+        path = dotted((*self.place, key) if key else self.place)
+        return self.document.located(self.document.line(path), f"{path}: {message}")
+
+    @property
+    def warnings(self) -> list[str]:
+        """Warnings about keys of the table that have slipped below the header of its `env`."""
+        advice = "this only sets a variable; if you mean the program's key, move it out of `env`"
+        known = fields_of(_records()[self.kind])
+        slipped = [key for key in self.keys.get("env", ()) if key in known]
+        return [self.located(f"env.{key}", advice) for key in slipped]
+
+
+@dataclass(frozen=True)
+class ProjectFile:
+    """A project's pyproject.toml, all of whose tables for meshd have valid keys."""
+
+    folder: Path
+    document: ParsedDocument
+    tables: dict[WorkKind, dict[str, ProjectTable]]
+    """The tables by kind and name. Every kind is present, in the order of `KINDS`."""
+
+    @classmethod
+    def from_folder(cls, folder: Path) -> ProjectFile:
+        """Read the pyproject.toml in a folder.
+
+        Raises:
+            InputError: "unreadable-file", or "bad-project" if the file is not TOML or its
+                `[tool.meshd]` is invalid. The message lists every error with its line and key.
+        """
+        path = folder / PROJECT_FILE
+        try:
+            document = parse_toml(read_user_settings(path), str(path))
+            tool = document.data.get("tool")
+            own = tool.get("meshd", {}) if isinstance(tool, dict) else {}
+            document.check([*shape_faults({"tool": {"meshd": own}}, _schema()), *_strays(document)])
+        except DocumentError as error:
+            raise InputError("bad-project", str(error)) from None
+        tables = {
+            kind: {
+                name: ProjectTable(kind, name, document, keys)
+                for name, keys in own.get(kind, {}).items()
+            }
+            for kind in KINDS
+        }
+        return cls(folder, document, tables)
+
+    def table(self, kind: WorkKind, name: str) -> ProjectTable:
+        """Return the table of an item, or raise "bad-project" if there is none."""
+        tables = self.tables[kind]
+        if name not in tables:
+            message = f"there is no table [{dotted((*_OWN, kind, name))}]"
+            raise InputError(
+                "bad-project", self.document.located(None, message + did_you_mean(name, tables))
+            )
+        return tables[name]
+
+
+def has_table(folder: Path, kind: WorkKind, name: str) -> bool:
+    """Return whether a folder's pyproject.toml describes an item.
+
+    Raises:
+        InputError: "bad-project" if the file is not TOML, or its `[tool.meshd]` is invalid.
+    """
+    return (folder / PROJECT_FILE).exists() and name in ProjectFile.from_folder(folder).tables[kind]
+
+
+def lacking_table(kind: WorkKind, name: str) -> str:
+    """Return the clause which says that the current folder does not describe an item."""
+    return f"this folder has no {PROJECT_FILE} with the table [{dotted((*_OWN, kind, name))}]"
+
+
+@cache
+def _records() -> dict[WorkKind, type[msgspec.Struct]]:
+    """Return the record of each kind's keys. Importing their options would slow every client."""
+    from meshd.client.project.described import GROUPS, keys_record
+
+    return {**{kind: keys_record(kind) for kind in GROUPS}, "resident": ResidentKeys}
+
+
+@cache
+def _schema() -> type[msgspec.Struct]:
+    """Return the record of a whole file, without the tables of other tools."""
+    kinds: list[Any] = [
+        (kind, GenericAlias(dict, (str, each)), {}) for kind, each in _records().items()
+    ]
+    own = msgspec.defstruct("Kinds", kinds, forbid_unknown_fields=True)
+    return msgspec.defstruct("Project", [("tool", msgspec.defstruct("Tool", [("meshd", own)]))])
+
+
+def _strays(document: ParsedDocument) -> Iterator[KeyFault]:
+    """Yield a fault for each table of one kind whose header has a wrong `tool.meshd`."""
+    for path in document.lines:
+        steps = tuple(path.split("."))
+        is_near = len(steps) in (2, 3) and nearest(steps[-2], ["meshd"], 1, 0.7)
+        if is_near and (kind := steps[-1].lower()) in KINDS and steps[:2] != _OWN:
+            yield KeyFault(steps, f"unknown table {path!r}; did you mean {dotted((*_OWN, kind))}?")

@@ -1,0 +1,62 @@
+"""The plan for one item of a project: what differs from its table, and how to order the change."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any, Literal, TypeAlias
+
+from meshd.client.connection import Client
+from meshd.client.project.file import ProjectFile, WorkKind
+
+Record: TypeAlias = dict[str, Any]
+"""An answer of the daemon."""
+
+
+@dataclass
+class ItemPlan:
+    """What `apply` would do to one resident program, standing job, service or served model."""
+
+    kind: WorkKind
+    name: str
+    action: Literal["none", "start", "update", "stop"] = "none"
+    changes: list[str] = field(default_factory=list)
+    waiting: list[str] = field(default_factory=list)
+    """The names of the nodes that have yet to get or finish an order, which is no difference."""
+    attention: list[dict[str, str]] = field(default_factory=list)
+    """The differences that need a person, each with a `message` and the `command` that helps."""
+    is_listed: bool = True
+    """Whether the project's file still has a table for the item."""
+    warnings: list[str] = field(default_factory=list)
+    """The daemon's warnings about the action."""
+    order: Callable[[], Record] = dict
+    """Performs the action, and returns the daemon's answer."""
+
+    def propose(self, planned: Record, order: Callable[[], Record], *, is_new: bool) -> None:
+        """Take the answer to a dry run, and make `order` the action if it changes anything."""
+        if planned["changes"]:
+            self.action = "start" if is_new else "update"
+            self.changes = planned["changes"]
+            self.warnings = planned["warnings"]
+            self.order = order
+
+    def needs(self, message: str, *command: str) -> None:
+        """Note a difference that `apply` leaves alone, and the words that follow `meshd KIND`."""
+        words = ["meshd", self.kind, *command]
+        self.attention.append({"message": message, "command": shlex.join(words)})
+
+    def to_record(self) -> Record:
+        keys = ("kind", "name", "action", "changes", "waiting", "attention", "is_listed")
+        return {key: getattr(self, key) for key in keys}
+
+
+@dataclass(frozen=True)
+class Planning:
+    """What the comparison of each item needs."""
+
+    client: Client
+    file: ProjectFile
+    warn: Callable[[str], None]
+    wait_s: float
+    """Seconds for which the update of a service may wait for its trial turn."""

@@ -1,0 +1,179 @@
+"""Compares all tables of a project with what a daemon has ordered, and orders the differences."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol
+
+from meshd.client.connection import Client
+from meshd.client.project import resident_item, service_item, standing_item
+from meshd.client.project.file import WorkKind
+from meshd.client.project.item import ItemPlan, Planning, Record
+from meshd.client.project.metadata import project_name
+from protocols.errors import InputError, MeshError
+
+_DAEMON_LOST = ("no-daemon", "daemon-unreachable", "daemon-gone")
+"""The codes after which no further item can be checked or ordered."""
+
+
+class ItemModule(Protocol):
+    """The functions that each kind of lasting work supplies."""
+
+    def listing(self, client: Client) -> dict[str, Record]:
+        """Return the daemon's record of each item of the kind, by name."""
+
+    def plan(self, planning: Planning, item: ItemPlan, present: Record | None, /) -> None:
+        """Complete the plan of an item that has a table, given its record in the listing."""
+
+    def waiting(self, summary: Record) -> list[str]:
+        """Return the names of the nodes that have yet to get or finish an item's latest order."""
+
+    def stop(self, client: Client, name: str) -> Record:
+        """Stop an item without deleting its data, and return its record."""
+
+
+_MODULES: dict[WorkKind, ItemModule] = {
+    "service": service_item,
+    "standing": standing_item,
+    "resident": resident_item,
+}
+
+
+@dataclass
+class ProjectPlan:
+    """The differences between a project and a mesh, each of which has passed a dry run."""
+
+    planning: Planning
+    name: str | None
+    items: list[ItemPlan] = field(default_factory=list)
+
+    @classmethod
+    def from_mesh(cls, planning: Planning, *, prune: bool) -> ProjectPlan:
+        """Check every table against the daemon, and change nothing.
+
+        Raises:
+            MeshError: With the code of the first item that fails, and the messages of all.
+        """
+        plan = cls(planning, project_name(planning.file.document.data))
+        plan._check_file(prune=prune)
+        errors: list[MeshError] = []
+        for kind in _MODULES:
+            tables = planning.file.tables[kind]
+            listing = plan._listing(kind, is_needed=prune or bool(tables))
+            for name, table in tables.items():
+                for warning in table.warnings:
+                    planning.warn(warning)
+                with _collecting(errors, kind, name):
+                    plan.items.append(plan._compare(ItemPlan(kind, name), listing.get(name)))
+            for name, present in listing.items():
+                if name not in tables and plan.name and present["project"] == plan.name:
+                    plan._add_unlisted(ItemPlan(kind, name, is_listed=False), present, prune=prune)
+        _raise_all(errors)
+        return plan
+
+    def apply(self, report: Callable[[Record], None]) -> None:
+        """Order all changes, and report each item once it is done. One failure holds up no other.
+
+        A service's update may wait for a trial turn, so it follows the orders that never wait.
+        Nothing is pruned unless all else has succeeded, since a new item may replace an old one.
+
+        Raises:
+            MeshError: With the code of the first item that fails, and the messages of all.
+        """
+        errors: list[MeshError] = []
+
+        def rank(item: ItemPlan) -> tuple[bool, bool]:
+            return item.action == "stop", (item.kind, item.action) == ("service", "update")
+
+        for item in sorted(self.items, key=rank):
+            if item.action == "stop" and errors:
+                break
+            with _collecting(errors, item.kind, item.name):
+                if item.action != "none":
+                    answer = item.order()
+                    item.waiting = _MODULES[item.kind].waiting(answer)
+                    item.warnings = answer.get("warnings", [])
+                self.warn_of(item)
+                report(item.to_record())
+        _raise_all(errors)
+
+    def warn_of(self, item: ItemPlan) -> None:
+        for warning in item.warnings:
+            self.planning.warn(f"{item.kind} {item.name}: {warning}")
+
+    def to_record(self) -> Record:
+        return {
+            "project": self.name,
+            "changed": any(item.action != "none" for item in self.items),
+            "needs_attention": any(item.attention for item in self.items),
+            "items": [item.to_record() for item in self.items],
+        }
+
+    def _check_file(self, *, prune: bool) -> None:
+        file = self.planning.file
+        fault = ""
+        if prune and not self.name:
+            fault = "pruning needs the project's name; set `name` in the table [project]"
+        elif not prune and not any(file.tables.values()):
+            fault = "it describes no work; add a table such as [tool.meshd.resident.NAME]"
+        elif shared := sorted(file.tables["service"].keys() & file.tables["model"].keys()):
+            fault = f"a service and a model cannot both be called {shared[0]}; rename one"
+        if fault:
+            raise InputError("bad-project", file.document.located(None, fault))
+
+    def _listing(self, kind: WorkKind, *, is_needed: bool) -> dict[str, Record]:
+        """List the items of a kind. A token need not cover a kind that the project does not use."""
+        try:
+            return _MODULES[kind].listing(self.planning.client)
+        except MeshError as error:
+            if is_needed or error.code != "capability-refused":
+                raise
+            return {}
+
+    def _compare(self, item: ItemPlan, present: Record | None) -> ItemPlan:
+        module = _MODULES[item.kind]
+        item.waiting = module.waiting(present) if present else []
+        if present and present["project"] not in ("", self.name):
+            message = f"it belongs to the project {present['project']}; rename yours, or take it"
+            verb = "run" if (item.kind, present["status"]) == ("service", "stopped") else "update"
+            item.needs(message, verb, item.name)
+        else:
+            module.plan(self.planning, item, present)
+        return item
+
+    def _add_unlisted(self, item: ItemPlan, present: Record, *, prune: bool) -> None:
+        """Add an item of the project whose table is gone, unless it has stopped everywhere."""
+        module = _MODULES[item.kind]
+        item.waiting = module.waiting(present)
+        if present["status"] in ("stopped", "taken-over"):
+            return
+        if prune and present["status"] != "stopping":
+            item.action = "stop"
+            item.order = partial(module.stop, self.planning.client, item.name)
+        elif present["status"] == "stopping":
+            item.is_listed = True
+        self.items.append(item)
+
+
+@contextmanager
+def _collecting(errors: list[MeshError], kind: WorkKind, name: str) -> Iterator[None]:
+    """Add an item's error to a list, with the item's name. Raise them all if the daemon is lost."""
+    try:
+        yield
+    except MeshError as error:
+        if f"tool.meshd.{kind}.{name}" not in error.message:
+            error.message = f"{kind} {name}: {error.message}"
+        errors.append(error)
+        if error.code in _DAEMON_LOST:
+            _raise_all(errors)
+
+
+def _raise_all(errors: list[MeshError]) -> None:
+    if errors:
+        first = errors[0]
+        first.message = "\n".join(error.message for error in errors)
+        first.args = (first.message,)
+        raise first

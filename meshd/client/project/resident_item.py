@@ -1,0 +1,80 @@
+"""Compares a resident program with its table."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from meshd.client.connection import Client
+from meshd.client.project.item import ItemPlan, Planning, Record
+from meshd.client.residents import ResidentRequest, matches_node, resident_path
+from protocols.errors import MeshError
+from protocols.resident import ResidentState
+
+_WAITING = (
+    ResidentState.ORDERED,
+    ResidentState.HELD,
+    ResidentState.FETCHING,
+    ResidentState.STOPPING,
+)
+"""The states of a node that has yet to get or finish its order."""
+
+
+def plan(planning: Planning, item: ItemPlan, present: Record | None) -> None:
+    """Compare a program's table with its `ResidentSummary`, if the daemon has one."""
+    name = item.name
+    request = ResidentRequest(planning.client, name, None, [], None, {}, planning.warn)
+    body = request.start_request(planning.file.folder)
+    request = replace(request, warn=lambda _: None)  # The answers have the daemon's warnings.
+    path = "/v1/residents"
+    if present and (not present["started_here"] or present["status"] == "taken-over"):
+        return item.needs("another node commands it", "run", name, "--take-over")
+    if present:
+        path = resident_path(name, "/update")
+        body = {"spec": body["spec"], "nodes": body["nodes"], "replace_nodes": True}
+    try:
+        planned = request.order(path, body, dry_run=True)
+    except MeshError as error:
+        if not present or error.code != "unknown-resident":  # No node is left for an update.
+            raise
+        return _note_nodes(item, present, request.nodes)
+    if version := planned["rejected_version"]:
+        message = f"a node has rolled this back as version {version}; correct it, or try it again"
+        item.needs(message, "update", name)
+    else:
+        item.propose(planned, partial(request.order, path, body, False), is_new=not present)
+    if present:
+        _note_nodes(item, planned, request.nodes, before=present)
+
+
+def listing(client: Client) -> dict[str, Record]:
+    """Return the programs by name. This daemon's own comes before a copy of another's."""
+    rows = (row for row in client.get("/v1/residents") if row["status"] != "removing")
+    return {row["name"]: row for row in sorted(rows, key=lambda row: row["started_here"])}
+
+
+def waiting(summary: Record) -> list[str]:
+    return [node["node_name"] for node in summary["nodes"] if node["state"] in _WAITING]
+
+
+def stop(client: Client, name: str) -> Record:
+    return dict(client.post(resident_path(name, "/stop")))
+
+
+def _note_nodes(item: ItemPlan, after: Record, on: list[str], before: Record | None = None) -> None:
+    """Note the nodes of a table on which an update would not start the program."""
+    name = item.name
+    states = {node["node"]: node["state"] for node in (before or after)["nodes"]}
+    for node in after["nodes"]:
+        where = node["node_name"]
+        state = states.get(node["node"])
+        if not matches_node(node, on):
+            continue
+        if node["left_out"]:
+            item.needs(f"{where} was taken out", "update", name, "--on", where)
+        elif state == ResidentState.TAKEN_OVER:
+            message = f"another node has taken it over on {where}"
+            item.needs(message, "run", name, "--take-over", "--on", where)
+        elif state == ResidentState.STOPPED_LOCALLY:
+            message = f"it was stopped on board of {where}; remove that copy there, and apply again"
+            item.needs(message, "rm", name, "--here")

@@ -1,0 +1,244 @@
+"""Builds, starts and updates a service from its options, and compares it with its table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from meshd.base.intake.documents import ParsedDocument
+from meshd.base.python_version import python_version
+from meshd.base.service_arguments import parse_interval
+from meshd.client.connection import Client
+from meshd.client.options.program import naming_options, program_keys
+from meshd.client.options.service import SERVICE_OPTION_OF_KEY, ServiceOptions
+from meshd.client.project.described import DescribedWork
+from meshd.client.project.item import ItemPlan, Planning, Record
+from meshd.client.project.metadata import dependency_warnings, python_warnings
+from meshd.client.services import (
+    json_interval,
+    request_service,
+    request_state,
+    request_update,
+    service_path,
+    turn_spec,
+)
+from meshd.client.upload import blob_sizes, upload
+from meshd.host.jobfiles.build import BuiltJob, build
+from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.read import check_job
+from protocols.errors import InputError, MeshError
+
+CHECK_S = 15.0
+"""Seconds for which a comparison waits for the guardians of a service."""
+
+
+@dataclass(frozen=True)
+class ServiceRequest:
+    """A service whose program is built, and which can be checked, started and updated."""
+
+    client: Client
+    work: DescribedWork[ServiceOptions]
+    keys: dict[str, Any]
+    job: BuiltJob
+    every_s: float
+
+    @classmethod
+    def from_work(
+        cls, client: Client, work: DescribedWork[ServiceOptions], warn: Callable[[str], None]
+    ) -> ServiceRequest:
+        """Check a service's options and read its files, or raise an `InputError`."""
+        with work.naming_keys():
+            every_s = parse_interval(work.options.every)
+            keys = _keys(work, warn)
+            client.get("/v1/id")  # Fail before reading any files if no daemon is running.
+            with naming_options(keys | {"name": work.name}, SERVICE_OPTION_OF_KEY):
+                job = _build(client, work, keys, warn)
+                turn_spec(job, keys)
+        return cls(client, work, keys, job, every_s)
+
+    def check_start(self) -> Record:
+        """Return the `PlannedChanges` of `start`."""
+        body = {"service": self.work.name, "guardians": self.work.options.guardians}
+        return self._check("/v1/services/check", **body)
+
+    def start(self, state: Content | None) -> Record:
+        """Upload the program, start the service, and return its `ServiceDetail`."""
+        work = self.work
+        with self._naming():
+            upload(self.client, self.job.blobs)
+            settings = (self.every_s, work.options.guardians, state, work.project)
+            return request_service(self.client, work.name, self.job.spec, *settings)
+
+    def resume(self, wait_s: float) -> Record:
+        """Start the service from the last state of its stopped namesake."""
+        state = request_state(self.client, self.work.name, wait_s)["state"]
+        return self.start(Content.of(self.client.blob(state)))
+
+    def check_update(self) -> Record:
+        """Return the `PlannedChanges` of `update`."""
+        return self._check(service_path(self.work.name, "/check"), wait_s=CHECK_S)
+
+    def update(self, address: str, wait_s: float) -> Record:
+        """Replace the program, all settings and the interval of a running service."""
+        with self._naming():
+            upload(self.client, self.job.blobs)
+            path = service_path(address, "/update")
+            return dict(self.client.patient(wait_s).post(path, **self._body, wait_s=wait_s))
+
+    def amend(
+        self, address: str, every_s: float | None, reset: Collection[str], wait_s: float
+    ) -> Record:
+        """Replace the program of a running service, and keep the settings that are not `reset`."""
+        with self._naming():
+            upload(self.client, self.job.blobs)
+            return request_update(self.client, address, self.job.spec, every_s, reset, wait_s)
+
+    def guardians_fault(self, present: Record) -> str:
+        """Return how the wanted number of guardians differs from a running service's, or ""."""
+        if self.work.options.guardians in (None, count := present["guardians_wanted"]):
+            return ""
+        return f"its number of guardians is {count}, which cannot change while it runs"
+
+    @property
+    def _body(self) -> Record:
+        body = {"spec": self.job.spec, "every_s": json_interval(self.every_s)}
+        return body | {"project": self.work.project}
+
+    def _check(self, path: str, **body: Any) -> Record:
+        with self._naming():
+            sizes = blob_sizes(self.job.blobs)
+            return dict(self.client.patient(60).post(path, **self._body, **body, blob_sizes=sizes))
+
+    @contextmanager
+    def _naming(self) -> Iterator[None]:
+        keys = self.keys | {"name": self.work.name}
+        with self.work.naming_keys(), naming_options(keys, SERVICE_OPTION_OF_KEY):
+            yield
+
+
+def plan(planning: Planning, item: ItemPlan, listed: Record | None) -> None:
+    """Compare a service's table with the service of that name, wherever it was started."""
+    work = DescribedWork.from_table(planning.file, "service", item.name)
+    request = ServiceRequest.from_work(planning.client, work, planning.warn)
+    try:
+        present = _find(planning.client, item.name)
+        if present is None or present["status"] == "stopped":
+            return _plan_start(planning, item, request, present)
+        planned = request.check_update()
+    except MeshError as error:
+        if error.code != "no-quorum":
+            raise
+        message = "no majority of its guardians is in reach, so it cannot be compared"
+        return item.needs(f"{message}; apply again at the next contact", "show", item.name)
+    item.propose(planned, partial(request.update, item.name, planning.wait_s), is_new=False)
+    if fault := request.guardians_fault(present):
+        item.needs(f"{fault}; stop it and apply again, which keeps its state", "stop", item.name)
+
+
+def listing(client: Client) -> dict[str, Record]:
+    """Return the services by name. Of several with one name, a running one comes first."""
+    rows = [row for row in client.get("/v1/services") if not row["kind"].startswith("model:")]
+    return {row["service"]: row for row in sorted(rows, key=lambda row: row["status"] == "running")}
+
+
+def waiting(summary: Record) -> list[str]:
+    """Return no nodes, because a change of a service is complete once it is answered."""
+    return []
+
+
+def stop(client: Client, name: str) -> Record:
+    return dict(client.post(service_path(name, "/stop")))
+
+
+def _find(client: Client, name: str) -> Record | None:
+    try:
+        present = dict(client.get(service_path(name)))
+    except MeshError as error:
+        if error.code == "unknown-service":
+            return None
+        raise
+    return None if present["kind"].startswith("model:") else present
+
+
+def _plan_start(
+    planning: Planning, item: ItemPlan, request: ServiceRequest, stopped: Record | None
+) -> None:
+    planned = request.check_start()
+    if stopped and stopped["state"]:
+        planned["changes"] = [f"started again from its state after turn {stopped['turns']}"]
+        return item.propose(planned, partial(request.resume, planning.wait_s), is_new=True)
+    path = request.work.options.state
+    with request.work.naming_keys():
+        if path and not (request.work.folder / path).is_file():
+            raise InputError("missing-file", f"--state names no file: {str(path)!r}")
+    first = Content.of(request.work.folder / path) if path else None
+    item.propose(planned, partial(request.start, first), is_new=True)
+
+
+def _keys(work: DescribedWork[ServiceOptions], warn: Callable[[str], None]) -> dict[str, Any]:
+    """Return the keys of a job file that describe a service's turns."""
+    job = work.options.job
+    turn = job.turn
+    keys = job.program.to_keys(turn.turn_timeout) | turn.to_keys(work.folder)
+    keys |= job.container.to_keys() | {"command": work.program}
+    if turn.kind == "command" and work.program:
+        keys |= program_keys(work.program, job.container.image, job.program.file, work.folder)
+    elif turn.kind == "command" and job.container.image is None:
+        raise InputError("usage", work.lacking_program("service", "or an --image"))
+    return keys | {"files": work.files(keys["files"], job.exclude or [], warn)}
+
+
+def _build(
+    client: Client,
+    work: DescribedWork[ServiceOptions],
+    keys: dict[str, Any],
+    warn: Callable[[str], None],
+) -> BuiltJob:
+    """Build the job of a service's turns, with the wheels of any requirements."""
+    packages = work.options.job.packages
+    if keys["image"]:
+        client.machine.require_installation("image")
+    elif work.table and work.program[:1] in (["python"], ["python3"]):
+        data = work.table.document.data
+        nodes = keys["placement"]["nodes"]
+        for warning in python_warnings(data, client, nodes, has_requirements=bool(packages)):
+            warn(warning)
+        for warning in dependency_warnings(data) if packages is None else ():
+            warn(warning)
+    if packages:
+        return _build_with_packages(client, work, keys, warn)
+    parsed = check_job(ParsedDocument(keys), work.folder, "the job", work.name)
+    for warning in parsed.warnings:
+        warn(warning)
+    return build(parsed)
+
+
+def _build_with_packages(
+    client: Client,
+    work: DescribedWork[ServiceOptions],
+    keys: dict[str, Any],
+    warn: Callable[[str], None],
+) -> BuiltJob:
+    from meshd.client.generated_job import check_generated_job
+    from meshd.client.requirements import add_requirements
+
+    if keys["image"]:
+        raise InputError("usage", "an --image brings its own packages, so it takes no --with")
+    if keys["command"][:1] != ["python"]:
+        message = "--with needs a command whose first word is `python`, as in: -- python app.py"
+        raise InputError("usage", message)
+    client.machine.require_installation("requirements")
+    built = build(check_generated_job(keys, work.folder, "the job", work.name))
+    built.spec["python"] = python_version()
+    packages = [
+        str(work.folder / each)
+        if each.endswith(".whl") and (work.folder / each).is_file()
+        else each
+        for each in work.options.job.packages or ()
+    ]
+    folder = work.folder.absolute() if work.table else None
+    add_requirements(client, built, packages, folder=folder, warn=warn)
+    return built
