@@ -64,6 +64,8 @@ class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
     """The encoded `JobSpec` of a turn for "program", or the one that an "update" has replaced."""
     changes: tuple[str, ...] = ()
     """The differences that the dry run of an "update" has found, in words."""
+    absent: tuple[NodeId, ...] = ()
+    """The nodes that could take the trial turn of that update, if none of them is in reach."""
 
 
 class ConfirmLeadership(msgspec.Struct, frozen=True, tag="ConfirmLeadership"):

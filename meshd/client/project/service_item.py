@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any
 
 from meshd.base.intake.documents import ParsedDocument
+from meshd.base.names import some_names
 from meshd.base.python_version import python_version
 from meshd.base.service_arguments import parse_interval
 from meshd.client.connection import Client
@@ -123,6 +124,7 @@ def plan(planning: Planning, item: ItemPlan, listed: Record | None) -> None:
     """Compare a service's table with the service of that name, wherever it was started."""
     work = DescribedWork.from_table(planning.file, "service", item.name)
     request = ServiceRequest.from_work(planning.client, work, planning.warn)
+    again = "apply again at the next contact"
     try:
         present = _find(planning.client, item.name)
         if present is None or present["status"] == "stopped":
@@ -132,8 +134,13 @@ def plan(planning: Planning, item: ItemPlan, listed: Record | None) -> None:
         if error.code != "no-quorum":
             raise
         message = "no majority of its guardians is in reach, so it cannot be compared"
-        return item.needs(f"{message}; apply again at the next contact", "show", item.name)
-    item.propose(planned, partial(request.update, item.name, planning.wait_s), is_new=False)
+        return item.needs(f"{message}; {again}", "show", item.name)
+    if absent := planned["absent_nodes"]:
+        item.changes = planned["changes"]
+        message = f"its update needs a trial turn, but it has no contact with {some_names(absent)}"
+        item.needs(f"{message}; {again}", "show", item.name)
+    else:
+        item.propose(planned, partial(request.update, item.name, planning.wait_s), is_new=False)
     if fault := request.guardians_fault(present):
         item.needs(f"{fault}; stop it and apply again, which keeps its state", "stop", item.name)
 
@@ -154,13 +161,24 @@ def stop(client: Client, name: str) -> Record:
 
 
 def _find(client: Client, name: str) -> Record | None:
-    try:
-        present = dict(client.get(service_path(name)))
-    except MeshError as error:
-        if error.code == "unknown-service":
-            return None
-        raise
-    return None if present["kind"].startswith("model:") else present
+    """Return a service's `ServiceDetail` as its leader reports it, or None if there is no service.
+
+    Raises:
+        MeshError: "no-quorum" if no leader answers, since a guardian's copy may be out of date.
+    """
+    deadline = client.machine.monotonic() + CHECK_S
+    while True:
+        try:
+            present = dict(client.get(service_path(name)))
+        except MeshError as error:
+            if error.code == "unknown-service":
+                return None
+            raise
+        if present["is_current"]:
+            return None if present["kind"].startswith("model:") else present
+        if client.machine.monotonic() >= deadline:
+            raise MeshError("no-quorum", f"{name} has no leader in reach")
+        client.machine.sleep(1.0)
 
 
 def _plan_start(

@@ -7,6 +7,7 @@ at its home.
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -17,7 +18,7 @@ from meshd.core.operator_requests import AskService, StopService
 from meshd.core.service_calls import CallService, ServiceCalled, ServiceReported
 from meshd.node.requests import services
 from meshd.node.requests.context import CallContext, EventClock, RequestContext
-from meshd.node.requests.job_admission import decode_spec
+from meshd.node.requests.job_admission import check_candidates, decode_spec
 from meshd.node.requests.job_ownership import check_own
 from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitUntil
 from meshd.node.requests.service_exchange import ServiceExchange
@@ -32,6 +33,7 @@ from meshd.node.requests.service_search import (
 )
 from meshd.node.requests.services import unknown_service
 from meshd.orbits.sky.timescale import format_time
+from meshd.routing.availability import Reachability
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.services.replies import describe_end
@@ -39,6 +41,7 @@ from meshd.scheduler.services.server import check_program_size
 from meshd.scheduler.services.service import Service
 from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX
 from protocols.errors import InputError, MeshError
+from protocols.jobspec import JobSpec
 from protocols.service import (
     HEAD_BYTES_MAX,
     NEVER_S,
@@ -290,11 +293,7 @@ def _update(
     call = replace(call, version=version, every_ns=round(every_s * SECOND))
     check_program_size(call.spec)
     if request.is_dry_run:
-        changes = describe_changes(decode_spec(present.spec), spec, context.names.name_of)
-        if call.every_ns != status.every_ns:
-            before, after = map(_interval_text, (status.every_ns / SECOND, every_s))
-            changes.append(f"interval changed from {before} to {after}")
-        return _warned(replace(present, changes=tuple(changes)), *warnings)
+        return _warned(_preview(context, present, spec, every_s), *warnings)
     key = ("update", request.id)
     yield BlobsHeld(OwnerKind.DOWNLOAD, key, tuple(spec.cids))
     release = BlobsHeld(OwnerKind.DOWNLOAD, key, ())
@@ -305,6 +304,23 @@ def _update(
         raise
     yield release
     return _warned(replace(_report(context, exchange, reply), spec=present.spec), *warnings)
+
+
+def _preview(
+    context: RequestContext, present: ServiceReported, spec: JobSpec, every_s: float
+) -> ServiceReported:
+    """Add to the report of a service's program what an update would change, or would wait for."""
+    changes = describe_changes(decode_spec(present.spec), spec, context.names.name_of)
+    if round(every_s * SECOND) != present.status.every_ns:
+        before = _interval_text(present.status.every_ns / SECOND)
+        changes.append(f"interval changed from {before} to {_interval_text(every_s)}")
+    hosts: list[NodeId] = []
+    with suppress(MeshError):  # The admission has warned that there is no suitable node.
+        hosts = check_candidates(context, spec) if changes else []
+    now = context.clock.now()
+    states = (context.node.context.absences.availability(node, now).state for node in hosts)
+    absent = () if Reachability.IN_REACH in states else tuple(hosts)
+    return replace(present, changes=tuple(changes), absent=absent)
 
 
 def _interval_text(every_s: float) -> str:

@@ -262,6 +262,16 @@ async def test_a_standing_job_takes_each_file(a, name, folder):
     await a.stop_standing(name)
 
 
+@covers("diff", "apply")
+async def test_a_project_is_applied_once(a, name, folder):
+    table = f'[tool.meshd.standing.{name}]\nprogram = ["wc"]\npublished = "{name}/*"\non = "b"\n'
+    (folder / "pyproject.toml").write_text(table)
+    for call in (a.diff, a.apply):
+        assert [item["action"] for item in (await call(folder))["items"]] == ["start"]
+    assert not (await a.apply(folder))["changed"]
+    await a.stop_standing(name)
+
+
 RESIDENT = """
 import os
 

@@ -42,6 +42,8 @@ class PlannedChanges(msgspec.Struct):
     """Warnings for the user."""
     other_nodes: list[str] = []
     """Names of the nodes of a standing job that the request does not mean, and cannot remove."""
+    absent_nodes: list[str] = []
+    """Names of the nodes that could take a service's trial turn, if none of them is in reach."""
 
 
 class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
