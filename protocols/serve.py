@@ -7,7 +7,7 @@ steps to a language model. All messages travel length-prefixed in a stream of th
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, ClassVar, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -72,9 +72,10 @@ class ModelSpec(msgspec.Struct, frozen=True, array_like=True):
     """The description of a served model, with everything that a node needs to load a replica."""
 
     id: Number
-    """The id by which other messages refer to the model. It is new each time a name is served.
+    """The id by which other messages refer to this version of the model.
 
-    Of two models with one name, the one with the higher id stays.
+    That of the first version is also the model's id, which is new each time a name is served. Of
+    two models with one name, the one with the higher id stays.
     """
     name: ModelName
     kind: Literal["onnx", "chat"]
@@ -115,12 +116,20 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
     a `ReplicaState`.
     """
 
+    optional_items: ClassVar[int] = 2
+
     spec: ModelSpec
     stage: StageIndex
     term: Number = 0
     """The number of the controller's term. One with a later term takes the replica over."""
     accelerator: Accelerator | None = None
     """The accelerator on which the model must run, or None for the node's best one."""
+    model: Number | None = None
+    """The id of the model, or None if it is that of `spec`."""
+
+    @property
+    def model_id(self) -> int:
+        return self.spec.id if self.model is None else self.model
 
 
 class Unload(msgspec.Struct, frozen=True, array_like=True, tag="unload"):
@@ -167,10 +176,14 @@ class Locate(LastFieldOptional, frozen=True, array_like=True, tag="locate"):
     The controller replies with the current `Directory`, and sends a new one whenever it changes.
     """
 
+    optional_items: ClassVar[int] = 2
+
     name: ModelName
     usage: Usage
     is_probe: bool | None = None
     """Whether the sender is no client, and so wants one reply and no replica."""
+    version: Number | None = None
+    """The `ModelSpec.id` of a replaced version on which the client still has requests, or None."""
 
 
 class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
@@ -205,6 +218,8 @@ class ModelSummary(msgspec.Struct, frozen=True, array_like=True):
 class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"):
     """The controller's list of the replicas of a model that are ready to serve a client."""
 
+    optional_items: ClassVar[int] = 3
+
     name: ModelName
     spec: ModelSpec | None
     """The model's description, or None if the model is not being served."""
@@ -215,6 +230,15 @@ class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"
     """A human-readable reason why the model cannot serve requests, or "" if it can."""
     summary: ModelSummary | None = None
     """The model's state, which only the answer to a probe has."""
+    model: Number | None = None
+    """The id of the model, or None if it is that of `spec`."""
+    is_retired: bool | None = None
+    """Whether `spec` is a replaced version, which takes no new requests."""
+
+    @property
+    def model_id(self) -> int | None:
+        """The id of the model, or None if it is not being served."""
+        return self.spec.id if self.spec and self.model is None else self.model
 
 
 # --- controller and standbys ----------------------------------------------------------------------

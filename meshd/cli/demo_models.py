@@ -6,11 +6,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 from meshd.cli.infer import speed_lines
-from meshd.cli.serve import package_model, stages_parent
+from meshd.cli.serve import print_package
+from meshd.client.models import package_model, stages_parent
 from meshd.demo.interrupt import run_interruptibly
 from meshd.demo.served_models import chat_demo, stream_demo
 from meshd.host.adapters.scratch_folder import scratch_folder
-from meshd.host.adapters.terminal import print_json, print_line
+from meshd.host.adapters.terminal import print_json, print_line, print_warning
 from protocols.errors import InputError
 
 
@@ -37,7 +38,11 @@ def show_chat(model: str, report: Callable[[str], None], json: bool) -> list[str
     if Path(model).suffix == ".onnx":
         raise InputError("usage", "--chat takes a language model: a folder or a Hugging Face name")
     with scratch_folder(stages_parent()) as scratch:
-        facts = run_interruptibly(chat_demo, package_model(model, scratch, stages=3), report)
+        package = package_model(model, scratch, stages=3)
+        print_package(model, package)
+        for warning in package.warnings:
+            print_warning(warning)
+        facts = run_interruptibly(chat_demo, package, report)
     if json:
         print_json(facts)
     else:

@@ -51,6 +51,8 @@ def ls(home: Home = None, json: Json = False) -> None:
     )
     for model in models:
         _warn_of_conflict(model)
+        if model.get("rolled_back"):
+            print_warning(f"{model['name']}: {rollback_text(model)}")
         if model["status"] == "elsewhere" and not model.get("report"):
             print_warning(
                 f"{model['name']}: its controller gave no report, because it is out of reach; "
@@ -85,6 +87,7 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
     if json:
         return print_json(model)
     fields = [("model", f"{model['name']} ({model['kind']})"), ("controller", model["keeper"])]
+    fields += _version_fields(model)
     if model["status"] == "elsewhere":
         print_fields(fields)
         _warn_of_conflict(model)
@@ -96,6 +99,7 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
         "STAGE": "stage",
         "NODE": "node_name",
         "ROLE": "role",
+        "VERSION": lambda row: row.get("version"),
         "STATE": "state",
         "BUSY": lambda row: f"{row['busy']:.0%}",
         "BATCHES": lambda row: {True: "yes", False: "no"}.get(row["batches"]),
@@ -121,6 +125,33 @@ def show(name: Name, home: Home = None, json: Json = False) -> None:
         "WHY": lambda r: _WHY[r["why"]],
     }
     print_records(model["hand_overs"][-HANDOVERS_SHOWN:], columns, "no hand-over yet")
+
+
+def _version_fields(model: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the lines about the version that answers, and about a later one that does not."""
+    if not model.get("version"):
+        return []
+    answering = model["previous"] or model
+    fields = [("served from", model["origin"])]
+    fields += [("project", model["project"])] * bool(model["project"])
+    fields += [("version", str(answering["version"])), ("program", _program_text(answering))]
+    if model["rolled_back"]:
+        fields.append(("update", rollback_text(model)))
+    elif model["previous"]:
+        why = model["update_message"] or "it is being loaded"
+        fields.append(("update", f"version {model['version']}, {_program_text(model)}: {why}"))
+    return fields
+
+
+def _program_text(version: dict[str, Any]) -> str:
+    return f"{version['program'] or 'unnamed'} ({version['program_hash']})"
+
+
+def rollback_text(model: dict[str, Any]) -> str:
+    """Return the sentence that says which version of a model was rolled back, and why."""
+    failed = f"version {model['version']} ({model['program'] or model['program_hash']})"
+    goes_on = f"version {model['previous']['version']} goes on"
+    return f"{failed} was rolled back, and {goes_on}: {model['update_message']}"
 
 
 def endpoint(

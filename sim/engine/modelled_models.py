@@ -11,11 +11,14 @@ import struct
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from protocols.types import Duration
+from protocols.types import MILLISECOND, Duration
 from sim.engine.random_streams import random_stream
 
 HEADER_BYTES = 8
 """Size of the computing time, in nanoseconds, at the start of a modelled model."""
+
+FILE_COMPUTE_NS = 10 * MILLISECOND
+"""Time for one request to a real model's file, which a client has served. It is never run."""
 
 ROW_BYTES = 8
 """Size of a token's id, and of its hidden state and KV cache row without their padding."""
@@ -66,7 +69,8 @@ def unpadded(data: bytes, size: int) -> bytes:
 
 def compute_ns_of(model: bytes) -> Duration:
     """Return the time that a modelled model takes for one request on a node of speed 1."""
-    return int.from_bytes(model[:HEADER_BYTES], "big")
+    is_real = model[:1] != b"\0"  # No stated time is that long, and no ONNX file starts with 0.
+    return FILE_COMPUTE_NS if is_real else int.from_bytes(model[:HEADER_BYTES], "big")
 
 
 def output_of(model: bytes, inputs: bytes) -> bytes:

@@ -16,16 +16,18 @@ SERVE = """
 import signal, sys
 from unittest.mock import Mock
 from meshd.cli import serve
+from meshd.client import models
+from meshd.client.options.model import ModelOptions
 
-def package_model(model, scratch, **options):
+def package_model(model, scratch, *options):
     (scratch / "stage-0.data").write_text("weights")
-    with serve.scratch_folder():
+    with models.scratch_folder():
         signal.raise_signal(int(sys.argv[1]))
 
 signal.signal(int(sys.argv[1]), signal.SIG_DFL)
 serve.Client = Mock()
-serve.package_model = package_model
-serve.serve("model")
+models.package_model = package_model
+serve.serve.__wrapped__("model", ModelOptions())
 """
 """A program that runs `meshd model serve`, and gets a signal while the stages are being built."""
 

@@ -303,17 +303,35 @@ class Chats:
         return model
 
     async def _answer(self, model: ChatModel, question: Question, emit: EmitText) -> Completion:
-        async with self._gateway.using(question.model, "chat", WAIT_S) as client:
-            tokenizer = self.tokenizer(client)
-            await tokenizer.opened.wait()
-            question = question.with_defaults(tokenizer.defaults)
-            answer = _Answer(client, model, tokenizer, question, emit)
-            prompt = await answer.prepare()
-            context = client.spec.context
-            tokens_max = min(context - len(prompt), question.tokens_max or context)
-            async with model.turn(client, emit):
-                with client.session(answer) as number:
-                    return await answer.run(number, prompt, tokens_max)
+        """Generate a response, and begin anew if its version is gone before any text is out."""
+        has_begun = False
+
+        async def note_and_emit(piece: str | CallPiece) -> None:
+            nonlocal has_begun
+            has_begun = has_begun or bool(piece)
+            await emit(piece)
+
+        while True:
+            async with self._gateway.using(question.model, "chat", WAIT_S) as client:
+                try:
+                    return await self._attempt(client, model, question, note_and_emit)
+                except MeshError:
+                    if has_begun or not client.is_outdated:
+                        raise
+
+    async def _attempt(
+        self, client: ModelClient, model: ChatModel, question: Question, emit: EmitText
+    ) -> Completion:
+        tokenizer = self.tokenizer(client)
+        await tokenizer.opened.wait()
+        question = question.with_defaults(tokenizer.defaults)
+        answer = _Answer(client, model, tokenizer, question, emit)
+        prompt = await answer.prepare()
+        context = client.spec.context
+        tokens_max = min(context - len(prompt), question.tokens_max or context)
+        async with model.turn(client, emit):
+            with client.session(answer) as number:
+                return await answer.run(number, prompt, tokens_max)
 
     def tokenizer(self, client: ModelClient) -> _Tokenizer:
         """Return the tokenizer for a model, and start its worker if it is not running."""
@@ -390,7 +408,7 @@ class _Answer:
         client = self._client
         client.check_served()  # The model may have been stopped while the request was queued.
         parameters = self._question.sampling
-        key = self._question.cache_key
+        key = f"{self._model} {self._question.cache_key}"  # Versions share no KV caches.
         prefixes = self._shared.prefixes
         # An unknown stage may have no prefixes, and would not count the request in its quota.
         prefix = None if self._unknown_nodes() else prefixes.find(key, prompt)

@@ -12,8 +12,9 @@ from dataclasses import dataclass
 import msgspec
 from msgspec.structs import replace
 
-from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
+from meshd.apps.serving.logic.controller import ModelController, Outgoing
 from meshd.apps.serving.logic.coverage import CoverageReader
+from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.failover import ControllerGroup, SavedGroup
 from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.apps.serving.logic.tombstones import (
@@ -36,8 +37,9 @@ from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
+from protocols.features import V11
 from protocols.serve import ControlState, ControlTerm
-from protocols.types import SECOND, Duration, Instant, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 GROUPS_MAX = 256
 """Maximum number of models for which a daemon is a standby or retransmits a tombstone."""
@@ -51,6 +53,7 @@ class _HeldModel:
     """The owner of a model's blobs on a member of its group."""
 
     key: tuple[str, ...]
+    blobs: tuple[Cid, ...]
     requests: int = 0
     """Number of times that missing blobs were requested, each time from the next member."""
     retry_at: Instant = 0
@@ -90,6 +93,9 @@ class ControllerGroups:
             each for each in self.by_model.values() if each.is_member and each.term.origin == me
         ]
 
+    def own_named(self, name: str) -> ControllerGroup | None:
+        return next((each for each in self.own() if each.deployment.spec.name == name), None)
+
     def has_lost(self, name: str) -> bool:
         """Return whether the last model served from here under a name has lost it to another."""
         tombstone = self.tombstones.latest_named(name)
@@ -104,12 +110,12 @@ class ControllerGroups:
         advice = "delete the file, and check which models are served: meshd model ls"
         self._saved = self._file.restore(loss, advice) or []
         self.tombstones.restore(self._tombstones_file.restore(loss, advice) or [])
-        own_ids = {deployment.spec.id for deployment in own}
+        own_ids = {deployment.model_id for deployment in own}
         for saved in self._saved:
             if saved.term.is_stopped or saved.term.origin != me or saved.term.model in own_ids:
                 self.by_model[saved.term.model] = ControllerGroup(me, saved)
         for deployment in own:
-            if deployment.spec.id not in self.by_model:
+            if deployment.model_id not in self.by_model:
                 self.found(deployment)
         for model, group in self.by_model.items():  # A crash may come between the files' writes.
             if group.term.is_stopped:
@@ -140,7 +146,7 @@ class ControllerGroups:
     def found(self, deployment: Deployment) -> None:
         """Create the group of a model that is served from this daemon."""
         me = self._context.me
-        term = ControlTerm(deployment.spec.id, 0, me, me)
+        term = ControlTerm(deployment.model_id, 0, me, me)
         self.by_model[term.model] = ControllerGroup(me, SavedGroup(deployment, term))
 
     def on_state(self, node: NodeId, state: ControlState) -> Outgoing:
@@ -167,6 +173,8 @@ class ControllerGroups:
                 return []
             saved = SavedGroup(_parse_deployment(state), term)
             self.by_model[term.model] = ControllerGroup(context.me, saved)
+        elif state.deployment:
+            self.by_model[term.model].on_deployment(term, _parse_deployment(state))
         return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
 
     def _is_foreign_stop(self, state: ControlState) -> bool:
@@ -261,10 +269,13 @@ class ControllerGroups:
         blobs = context.node.blobs
         spec = group.deployment.spec
         kind = OwnerKind.MODEL
-        if (held := self._held.get(group.term.model)) is None:
-            held = self._held[group.term.model] = _HeldModel((spec.name, str(group.term.model)))
-            context.driver.post(BlobsHeld(kind, held.key, tuple(spec.blobs)))
-        missing = [cid for cid in spec.blobs if cid not in blobs.pins and not blobs.progress(cid)]
+        update = group.deployment.wanted.spec.blobs
+        needed = (*spec.blobs, *(cid for cid in update if cid not in spec.blobs))
+        if (held := self._held.get(group.term.model)) is None or held.blobs != needed:
+            held = _HeldModel((spec.name, str(group.term.model)), needed)
+            self._held[group.term.model] = held
+            context.driver.post(BlobsHeld(kind, held.key, needed))
+        missing = [cid for cid in needed if cid not in blobs.pins and not blobs.progress(cid)]
         if not missing or real_now() < held.retry_at:
             return
         sources = tuple(node for node in group.term.members if node != context.me) or (context.me,)
@@ -287,7 +298,8 @@ class _MeshView:
 
     @property
     def _rules(self) -> HostRules:
-        return self.coverage_reader.rules(self.deployment.constraints or ModelConstraints(), ())
+        constraints = self.deployment.wanted.constraints or ModelConstraints()
+        return self.coverage_reader.rules(constraints, ())
 
     def may_control(self) -> bool:
         if not self.coverage_reader.can_control(self.context.me):
@@ -295,9 +307,15 @@ class _MeshView:
         running = self.controllers.get(self.deployment.spec.name)
         if running is None:
             return len(self.controllers) < MODELS_MAX
-        return running.deployment.spec.id == self.deployment.spec.id
+        return running.deployment.model_id == self.deployment.model_id
 
     def can_stand_by(self, node: NodeId) -> bool:
+        member = self.context.node.cluster.directory.members.get(node)
+        knows_versions = member is not None and V11 in member.presence.features
+        if self.deployment.ordered.identity.number > 1 and not knows_versions:
+            return False  # After a takeover, it would serve the first version.
+        if node not in (self.deployment.wanted.nodes or (node,)):
+            return False
         return self.coverage_reader.is_able(node) and self._rules.may_control(node)
 
     def candidates(self) -> Iterator[NodeId]:
@@ -308,8 +326,8 @@ class _MeshView:
         context = self.context
         if running := self.controllers.get(self.deployment.spec.name):
             yield from (node for node, _ in running.placement.ready)
-        if self.deployment.nodes:
-            yield from self.deployment.nodes
+        if nodes := self.deployment.wanted.nodes:
+            yield from nodes
         else:
             here = Place(context.me, node=context.me)
             now = context.clock.now()
@@ -342,11 +360,19 @@ def _parse_deployment(state: ControlState) -> Deployment:
         raise ProtocolError(
             "bad-message", f"a model's deployment cannot be read: {error}"
         ) from None
+    _check_version(deployment, state.term.model)
+    if deployment.update:
+        _check_version(deployment.update, state.term.model)
+    if deployment.ordered.update or (deployment.failure and not deployment.update):
+        raise ProtocolError("bad-message", "a model's deployment has a malformed update")
+    return deployment
+
+
+def _check_version(deployment: Deployment, model: int) -> None:
     for cid in deployment.spec.blobs:
         cids.check(cid, ProtocolError)
     is_bounded = 1 <= deployment.replicas <= deployment.replicas_max <= REPLICAS_MAX
     is_bounded &= len(deployment.places) <= PLACES_MAX and 0 <= deployment.begun_at < 1 << 63
     is_bounded &= 0 <= (deployment.origin_certificate or ("", 0))[1] < 1 << 63
-    if not is_bounded or deployment.spec.id != state.term.model:
+    if not is_bounded or deployment.model_id != model:
         raise ProtocolError("bad-message", "a model's deployment is out of bounds")
-    return deployment

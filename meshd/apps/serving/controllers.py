@@ -1,13 +1,12 @@
 """Run the controllers of the models that were served from this daemon, or that it has taken over.
 
-The module connects each sans-I/O `ModelController` to the network and the clock, saves the
-deployments so that they survive a restart, and builds the status reports of the control API.
+The module connects each sans-I/O `ModelController` to the network and the clock, and saves the
+deployments so that they survive a restart.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Literal
 
 import msgspec
 import trio
@@ -15,14 +14,17 @@ from msgspec.structs import replace
 
 from meshd.apps.serving.controller_groups import ControllerGroups, origin_of
 from meshd.apps.serving.controller_lookups import ControllerLookups
-from meshd.apps.serving.logic.controller import Deployment, ModelController, Outgoing
+from meshd.apps.serving.logic.controller import ModelController, Outgoing
+from meshd.apps.serving.logic.deployment import Deployment, ModelVersion
 from meshd.apps.serving.logic.failover import ControllerGroup
 from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.apps.serving.logic.tombstones import REVOKED, explanation_of, new_model_id
+from meshd.apps.serving.logic.versions import VersionHandover, describe_changes, with_update
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_names import MODELS_FILE, MODELS_MAX, published_models
 from meshd.apps.serving.name_conflicts import NameConflicts
-from meshd.apps.serving.schema import ClientRow, HandOverRow, ReplicaRow, ServedModel, ServeRequest
+from meshd.apps.serving.reports import describe_controller, with_handover, with_versions
+from meshd.apps.serving.schema import ServedModel, ServeRequest, UpdateModelRequest
 from meshd.apps.serving.summaries import summarize
 from meshd.cluster.conditions import NodeCondition
 from meshd.core import ModelsChanged, Note
@@ -35,7 +37,6 @@ from meshd.orbits.sky.places import place_in
 from meshd.orbits.sky.regions import RADIUS_KM, find_region
 from meshd.orbits.sky.sky import Sky
 from meshd.orbits.sky.stations import GroundStation
-from meshd.orbits.sky.timescale import format_time
 from meshd.queries.region import RegionQuery
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.placement.succession import Place
@@ -43,13 +44,16 @@ from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.jobspec import ANY_ACCELERATOR, CPU, PlacementSpec
 from protocols.serve import ControlState, Directory, Locate, ModelSpec, ReplicaState
-from protocols.types import MILLISECOND, NodeId
+from protocols.types import NodeId
 
 TICK_S = 0.2
 """Interval, in real seconds, at which each controller re-evaluates its replica assignments."""
 
 IDLE_TICK_S = 5.0
 """Interval at which a daemon with tombstones but no groups checks that their models have ended."""
+
+NODES_MAX = 256
+"""Maximum number of nodes that the names and patterns of `--on` may match."""
 
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 """Pattern for a valid model name: 1 to 64 letters, digits, dots, underscores and hyphens."""
@@ -61,6 +65,8 @@ class ModelControllers:
     def __init__(self, context: DaemonContext, messenger: ModelMessenger) -> None:
         self.kept: dict[str, ModelController] = {}
         """The running controllers, keyed by model name."""
+        self._handovers: dict[str, VersionHandover] = {}
+        """The other versions of each model in `kept`."""
         self.groups = ControllerGroups(context, self.kept)
         self._conflicts = NameConflicts(context, self.groups)
         self._lookups = ControllerLookups(context)
@@ -106,16 +112,24 @@ class ModelControllers:
                 await self._wakeup.wait()
 
     def _group_of(self, controller: ModelController) -> ControllerGroup:
-        return self.groups.by_model[controller.deployment.spec.id]
+        return self.groups.by_model[controller.deployment.model_id]
 
     def _advance_controller(
         self, name: str, controller: ModelController, group: ControllerGroup
     ) -> None:
         controller.term = group.term.number
-        outgoing, changes = controller.advance(self._context.clock.now())
+        now = self._context.clock.now()
+        handover = self._handovers[name]
+        controller, deployment, outgoing = handover.advance(controller, group.deployment, now)
+        self.kept[name] = controller
+        if deployment != group.deployment:
+            group.revise(deployment)
+        self._send(outgoing)
+        outgoing, changes = controller.advance(now)
         group.placement = controller.placement
         self._send(outgoing)
-        self._lookups.send(controller)
+        for each in filter(None, (controller, handover.trial)):
+            self._lookups.send(each)
         for change in changes:
             fields = {"model": name, "node": change.after, "why": change.why}
             self._context.driver.report(Note("model-moved", {**fields, "stage": change.stage}))
@@ -145,7 +159,7 @@ class ModelControllers:
         for name, controller in before.items():
             if not (group := self._group_of(controller)).is_controller:
                 del self.kept[name]
-                self._announce_end(controller, group)
+                self._announce_end(controller, self._handovers.pop(name), group)
         for group in self.groups.by_model.values():
             is_new = group.is_controller and group.deployment.spec.name not in self.kept
             if is_new and len(self.kept) < MODELS_MAX:
@@ -153,7 +167,9 @@ class ModelControllers:
         if self.kept != before:
             self._publish()
 
-    def _announce_end(self, controller: ModelController, group: ControllerGroup) -> None:
+    def _announce_end(
+        self, controller: ModelController, handover: VersionHandover, group: ControllerGroup
+    ) -> None:
         """Tell the replicas and clients of a former controller if its model has ended."""
         if (tombstone := self.groups.tombstones.get(group.term.model)) is None:
             return
@@ -162,6 +178,8 @@ class ModelControllers:
         for node in dict.fromkeys((*hosts, *controller.clients)):
             self.has_ended(group.term.model, node)
         self._send(controller.stop(explanation_of(tombstone.reason)))
+        for each in handover.controllers:
+            self._send(each.unloads())
 
     def has_ended(self, model: int, node: NodeId) -> bool:
         """Return whether a model has ended, and if so send its tombstone to a node that uses it."""
@@ -170,28 +188,105 @@ class ModelControllers:
             self._messenger.send(node, tombstone.message)
         return tombstone is not None
 
-    def start(self, request: ServeRequest) -> None:
-        """Start serving a model whose blobs are in this daemon's store.
+    def start(self, request: ServeRequest) -> ServedModel:
+        """Start serving a model whose blobs are in this daemon's store, unless it is a dry run.
+
+        Returns:
+            The report of the model before any replica is loaded, with all settings as changes.
 
         Raises:
             NotFound: "blob-missing" if one of the model's blobs has not been uploaded.
             MeshError: Any error of `check`, or "bad-service" if the model's fields are invalid.
         """
         self.check(request)
-        spec = self._spec(request)
+        deployment = self._deployment(request)
+        name_of = self._context.names.name_of
+        if not request.dry_run:
+            self._check_blobs(deployment.spec)
+            self._save([*(group.deployment for group in self.groups.own()), deployment])
+            self.groups.found(deployment)
+            self._follow_terms()
+        here = name_of(self._context.me)
+        model = ServedModel(request.name, request.kind, here, "loading", origin=here)
+        model.changes = describe_changes(None, deployment, name_of)
+        return with_versions(model, deployment)
+
+    def update(self, group: ControllerGroup, request: UpdateModelRequest) -> list[str]:
+        """Order a new version of a model that was served from here, and return what it changes.
+
+        Nothing is ordered in a dry run, or if nothing changes.
+
+        Raises:
+            MeshError: "wrong-kind" if the kind differs, or as `start` does.
+        """
+        self._check_certificate()
+        spec = group.deployment.spec
+        if request.kind != spec.public_kind:
+            message = f"{spec.name} is a model of kind {spec.public_kind}, and its clients cannot "
+            message += f"use one of kind {request.kind}; serve that under another name, or first "
+            raise MeshError("wrong-kind", f"{message}run: meshd model stop {spec.name}")
+        self._check_placement(request)
+        new = self._deployment(replace(request, name=spec.name))
+        changes = describe_changes(group.deployment.ordered, new, self._context.names.name_of)
+        if request.retry and group.deployment.failure and not changes:
+            changes = ["the version that was rolled back is tried again"]
+        if changes and not request.dry_run:
+            self._check_blobs(new.spec)
+            revised = with_update(group.deployment, new)
+            self._save([revised if g is group else g.deployment for g in self.groups.own()])
+            group.revise(revised)
+            self._advance_groups([])
+            self._wakeup.set()
+            self.groups.save()  # Repeated, so that the caller learns of a failure.
+        return changes
+
+    def describe(self, name: str) -> ServedModel | None:
+        """Describe a model that this daemon controls or has served, or else return None."""
+        context = self._context
+        name_of = context.names.name_of
+        if (controller := self.kept.get(name)) is not None:
+            group = self._group_of(controller)
+            model = describe_controller(context, controller)
+            model = with_versions(model, group.deployment)
+            model = with_handover(context, model, self._handovers[name])
+        elif (own := self.groups.own_named(name)) is not None:
+            group = own
+            kind = group.deployment.spec.public_kind
+            model = ServedModel(name, kind, name_of(group.term.controller), "elsewhere")
+            model = with_versions(model, group.deployment)
+        else:
+            return None
+        return replace(model, origin=name_of(group.term.origin))
+
+    def _deployment(self, request: ServeRequest) -> Deployment:
+        """Return the first version of a model as a request describes it."""
         now = self._context.clock.now()
+        nodes = () if request.over else self._nodes(request)
+        counts = request.replicas, max(request.replicas, request.replicas_max)
+        deployment = Deployment(self._spec(request), now, self.places(request), nodes, *counts)
+        if (constraints := self._constraints(request)) != ModelConstraints():
+            deployment = replace(deployment, constraints=constraints)
+        if (version := ModelVersion(request.program, request.project)) != ModelVersion():
+            deployment = replace(deployment, version=version)
+        return deployment
+
+    def _check_blobs(self, spec: ModelSpec) -> None:
         for cid in spec.blobs:
             if not self._context.blobs.has(cids.check(cid, InputError)):
                 raise NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
-        nodes = () if request.over else tuple(map(self._context.names.find, request.on))
-        counts = request.replicas, max(request.replicas, request.replicas_max)
-        places = self.places(request)
-        deployment = Deployment(spec, now, places, nodes, *counts)
-        if (constraints := self._constraints(request)) != ModelConstraints():
-            deployment = replace(deployment, constraints=constraints)
-        self._save([*(group.deployment for group in self.groups.own()), deployment])
-        self.groups.found(deployment)
-        self._follow_terms()
+
+    def _nodes(self, request: ServeRequest) -> tuple[NodeId, ...]:
+        """Return the nodes that a request names. Those of a pattern are in the order of names."""
+        names = self._context.names
+        is_revoked = self._context.node.trust.is_revoked
+        nodes: dict[NodeId, None] = {}
+        for text in request.on:
+            matches = sorted(names.matching(text), key=names.name_of)
+            nodes |= dict.fromkeys([each for each in matches if not is_revoked(each)] or matches)
+        if len(nodes) > NODES_MAX:
+            message = f"--on matches {len(nodes):,} nodes, but at most {NODES_MAX} are allowed"
+            raise InputError("bad-service", f"{message}; use --label instead")
+        return tuple(nodes)
 
     def check(self, request: ServeRequest) -> None:
         """Validate a request to serve a model, as far as that is possible before its blobs arrive.
@@ -206,8 +301,7 @@ class ModelControllers:
         """
         name = request.name
         context = self._context
-        if context.node.trust.is_revoked(context.me):
-            raise MeshError(REVOKED, "this node's certificate was revoked; get a new one")
+        self._check_certificate()
         if not _NAME.fullmatch(name):
             message = f"{name!r} is not a valid name; give --name 1 to 64 letters, digits or . _ -"
             raise InputError("bad-service", message)
@@ -217,15 +311,26 @@ class ModelControllers:
                 others[group.deployment.spec.name.lower()] = group.term.controller
         if (controller := others.get(name.lower())) is not None:
             where = "" if controller == context.me else f" at {context.names.name_of(controller)}"
-            message = f"{name} is served already; choose another --name, or stop it{where}: "
-            raise MeshError("service-exists", f"{message}meshd model stop {name}")
+            message = f"{name} is served already; choose another --name, use `meshd model update`, "
+            raise MeshError(
+                "service-exists", f"{message}or stop it{where}: meshd model stop {name}"
+            )
         if any(each.name == name and not each.row.stopped for each in context.node.services.view()):
             message = f"a service is already called {name}; choose another --name"
             raise MeshError("service-exists", message)
         if len(self.kept) >= MODELS_MAX:
             raise MeshError("services-full", f"this daemon already serves {MODELS_MAX} models")
+        self._check_placement(request)
+
+    def _check_certificate(self) -> None:
+        if self._context.node.trust.is_revoked(self._context.me):
+            raise MeshError(REVOKED, "this node's certificate was revoked; get a new one")
+
+    def _check_placement(self, request: ServeRequest) -> None:
+        """Check a request's places and nodes. A pattern may match nodes that cannot host it."""
+        context = self._context
         self.places(request)
-        for node in map(context.names.find, request.on):
+        for node in (context.names.find(text) for text in request.on if "*" not in text):
             if context.node.cluster.directory.is_too_old(node):
                 message = f"{context.names.name_of(node)}: {NodeCondition.TOO_OLD.sentence}"
                 raise MeshError("node-too-old", f"{message}; until then, leave it out")
@@ -244,7 +349,7 @@ class ModelControllers:
             raise InputError("bad-service", "a language model has one replica; omit --spread")
         if request.kind == "chat" and request.accelerator not in (ANY_ACCELERATOR, CPU):
             raise InputError("bad-service", "a language model runs on the CPU; omit --accelerator")
-        named = tuple(map(context.names.find, request.on))
+        named = self._nodes(request)
         placement = PlacementSpec(
             labels=tuple(request.labels),
             operator=in_base58(request.operator),
@@ -266,7 +371,7 @@ class ModelControllers:
         if constraints == ModelConstraints() or (context.node.roll_calls and not request.on):
             return
         rules = reader.rules(constraints, ())
-        hosts = reader.hosts([context.names.find(node) for node in request.on])
+        hosts = reader.hosts(self._nodes(request))
         if hosts and all(map(rules.permanent_refusal, hosts)):
             reasons = rules.explain(hosts, rules.permanent_refusal)
             raise MeshError("no-candidates", f"no node known here may host the model ({reasons})")
@@ -304,19 +409,31 @@ class ModelControllers:
             replies = self.groups.on_state(node, state)
         except ProtocolError as error:
             return self._context.driver.report(refusal(node, error))
-        for controller in self.kept.values():
-            if controller.deployment.spec.id == state.term.model and state.placement is not None:
-                controller.inherit(state.placement, self._context.clock.now())
+        now = self._context.clock.now()
+        for name, before in self.kept.items():
+            if before.deployment.model_id != state.term.model:
+                continue
+            group = self._group_of(before)
+            controller = self._handovers[name].follow(before, group.deployment, now)
+            self.kept[name] = controller
+            # Another term may report the replicas of another version.
+            is_same = state.term == group.term or group.deployment.ordered.identity.number == 1
+            if state.placement is not None and (is_same or controller is not before):
+                controller.inherit(state.placement, now)
         self._advance_groups(replies)
         self._wakeup.set()
 
     def on_directory(self, node: NodeId, directory: Directory) -> None:
         """Resolve the conflict if another node's model has the name of one of this node's."""
-        if directory.spec is not None and self._conflicts.on_rival(node, directory.spec):
+        if directory.spec is None:
+            return
+        if self._conflicts.on_rival(node, replace(directory.spec, id=directory.model_id)):
             self._advance_groups([])
 
     def on_state(self, node: NodeId, state: ReplicaState) -> None:
         """Pass a replica's state report to the controller of its model."""
+        for handover in self._handovers.values():
+            handover.on_state(node, state, self._context.clock.now())
         for controller in self.kept.values():
             if controller.deployment.spec.id == state.model:
                 was_loaded = controller.is_loaded(node, state.stage)
@@ -334,9 +451,16 @@ class ModelControllers:
         controller = self.kept.get(locate.name)
         if controller is not None and locate.is_probe:
             summary = summarize(describe_controller(self._context, controller))
-            self._send([(node, replace(controller.directory_for(node), summary=summary))])
+            # A rival of release 0.10.0 reads the model's id only from the specification.
+            spec = replace(controller.deployment.spec, id=controller.deployment.model_id)
+            directory = controller.directory_for(node)
+            self._send([(node, replace(directory, spec=spec, summary=summary, model=None))])
         elif controller is not None and self._group_of(controller).is_current:
-            self._send(controller.on_locate(node, locate.usage, self._context.clock.now()))
+            now = self._context.clock.now()
+            if locate.version in (None, controller.deployment.spec.id):
+                self._send(controller.on_locate(node, locate.usage, now))
+            else:
+                self._send(self._handovers[locate.name].on_locate(node, locate, now))
         elif not locate.is_probe and all(g.deployment.spec.name != locate.name for g in groups):
             if (tombstone := self.groups.tombstones.latest_named(locate.name)) is not None:
                 self.has_ended(tombstone.term.model, node)
@@ -345,14 +469,27 @@ class ModelControllers:
 
     def _send(self, outgoing: Outgoing) -> None:
         for node, message in outgoing:
-            self._messenger.send(node, message)
+            if not (isinstance(message, Directory) and self._may_mistake(node, message)):
+                self._messenger.send(node, message)
+
+    def _may_mistake(self, node: NodeId, directory: Directory) -> bool:
+        """Return whether a node may take a new version for a rival, and end the model for it.
+
+        A standby of release 0.10.0 would do so until it has learnt of its dismissal.
+        """
+        group = None if directory.model is None else self.groups.by_model.get(directory.model)
+        return group is not None and group.is_dismissing(node)
+
+    def _create_controller(self, deployment: Deployment) -> ModelController:
+        context = self._context
+        reader = self.groups.coverage_reader
+        return ModelController(context.me, deployment, reader, context.node.cluster.pace)
 
     def _start_controller(self, group: ControllerGroup) -> None:
         context = self._context
         name = group.deployment.spec.name
-        self.kept[name] = controller = ModelController(
-            context.me, group.deployment, self.groups.coverage_reader, context.node.cluster.pace
-        )
+        self.kept[name] = controller = self._create_controller(group.deployment)
+        self._handovers[name] = VersionHandover(self._create_controller, context.node.cluster.pace)
         controller.inherit(group.placement, context.clock.now())
         if group.term.number and group.is_current:
             context.driver.report(Note("model-taken-over", {"model": name}))
@@ -437,73 +574,3 @@ def _station_at(sky: Sky, text: str) -> GroundStation | None:
     if station < sky.n_satellites:
         raise InputError("bad-service", f"{text} is a satellite; name it with --on")
     return sky.stations[station - sky.n_satellites]
-
-
-def describe_controller(context: DaemonContext, controller: ModelController) -> ServedModel:
-    """Build the status report of a served model, with its replicas, clients and handovers."""
-    deployment = controller.deployment
-    name_of = context.names.name_of
-    failure = None if controller.failure is None else controller.failure[1]
-    clients = [
-        ClientRow(
-            node=node,
-            node_name=name_of(node),
-            answers=client.usage.answers,
-            served_by=client.usage.node and name_of(client.usage.node),
-            hand_overs=client.usage.handovers,
-            gap_ms_max=client.usage.gap_ns / MILLISECOND,
-        )
-        for node, client in controller.clients.items()
-    ]
-    changes = [
-        HandOverRow(
-            format_time(at), name_of(NodeId(place)), stage, a and name_of(a), name_of(b), why
-        )
-        for at, place, stage, a, b, why in controller.handovers
-    ]
-    return ServedModel(
-        name=deployment.spec.name,
-        kind=deployment.spec.public_kind,
-        keeper=name_of(context.me),
-        status="ready" if controller.is_ready else "failed" if failure else "loading",
-        over=[place.name for place in deployment.places] or ["everywhere"] * (not deployment.nodes),
-        stages=len(deployment.spec.parts),
-        begun_at=format_time(deployment.begun_at),
-        code=failure.code if failure else "",
-        message=controller.diagnosis() or (failure.message if failure else ""),
-        replicas=_replica_rows(context, controller),
-        clients=clients,
-        hand_over_count=controller.handover_count,
-        hand_overs=changes,
-    )
-
-
-def _replica_rows(context: DaemonContext, controller: ModelController) -> list[ReplicaRow]:
-    name_of = context.names.name_of
-    rows = []
-    holders = {
-        (assignment.holder, assignment.stage): assignment for assignment in controller.assignments
-    }
-    successors = {
-        (assignment.successor, assignment.stage): assignment
-        for assignment in controller.assignments
-    }
-    for key, replica in controller.replicas.items():
-        assignment = holders.get(key) or successors.get(key)
-        switch_at = None if assignment is None or key in holders else assignment.switch_at
-        role: Literal["serving", "successor", "spare", "leaving"] = "leaving"
-        if assignment is not None:
-            role = "serving" if key in holders else "spare" if switch_at is None else "successor"
-        row = ReplicaRow(
-            node=key[0],
-            node_name=name_of(key[0]),
-            stage=key[1],
-            role=role,
-            state=replica.last.state,
-            place=name_of(NodeId(assignment.place)) if assignment else "",
-            switch_at=None if switch_at is None else format_time(switch_at),
-            busy=round(replica.last.busy, 3),
-            batches=replica.last.batches,
-        )
-        rows.append(row)
-    return sorted(rows, key=lambda row: (row.stage, row.role != "serving", row.role == "leaving"))

@@ -137,13 +137,19 @@ class EmbeddingsResponse(Response):
 
     async def _embed(self, name: str, calls: list[EncodeForEmbedding]) -> tuple[list[bytes], int]:
         """Return the model's output for each text, and the number of tokens in all of them."""
-        async with self._gateway.using(name, "embedding", _FLOW.wait_s) as client:
-            deployment = client.spec.id
-            frames, tokens = await self._tokenise(client, calls)
-            outputs = await _run_frames(client, frames)
-            if client.spec.id != deployment:
-                raise MeshError("not-running", f"{client.name} was redeployed during the request")
-        return outputs, tokens
+        while True:
+            async with self._gateway.using(name, "embedding", _FLOW.wait_s) as client:
+                deployment = client.spec.id
+                try:
+                    frames, tokens = await self._tokenise(client, calls)
+                    outputs = await _run_frames(client, frames)
+                except MeshError:
+                    if client.is_outdated:  # The next version embeds all texts anew.
+                        continue
+                    raise
+                if client.spec.id != deployment:
+                    raise MeshError("not-running", f"{name} was redeployed during the request")
+                return outputs, tokens
 
     async def _tokenise(
         self, client: ModelClient, calls: list[EncodeForEmbedding]

@@ -13,7 +13,7 @@ from typing import Protocol, TypeAlias
 import trio
 from msgspec.structs import replace
 
-from meshd.apps.serving.logic.choice import HEARTBEAT_NS, UNANSWERED_MAX, count_heartbeats
+from meshd.apps.serving.logic.choice import HEARTBEAT_NS, UNANSWERED_MAX, count_heartbeats, route_of
 from meshd.apps.serving.logic.tombstones import Tombstone, Tombstones, explanation_of
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_names import PublishedModel, find_model
@@ -43,6 +43,9 @@ REFUSED_S = 0.5
 
 TAKEOVER_S = 12.0
 """Time for which a new client waits for a standby to replace a model's dead controller."""
+
+RETIRED_S = 3.0
+"""Time without news of a replaced version after which its unusable replicas count as unloaded."""
 
 LOCATE_EVERY = 5
 """Number of heartbeat intervals between two `Locate` requests to a model's controller."""
@@ -82,6 +85,9 @@ class ModelClient:
 
     The client caches the replica directory, the delays and the liveness of the replicas, so that a
     request can be sent without first asking another node.
+
+    A stream of frames follows an update. A text is tokenised for one version, so an update replaces
+    the client of a language or embedding model, and the old client finishes its requests.
     """
 
     def __init__(
@@ -90,7 +96,12 @@ class ModelClient:
         self.context = context
         self.messenger = messenger
         self.name = model.name
+        self.kind = model.kind
         self.controller = model.controller
+        self.is_replaced = False
+        """Whether new requests go to another client, which uses a later version of the model."""
+        self.is_outdated = False
+        """Whether this client's version is gone, so that a request must begin anew on the next."""
         self.directory: Directory | None = None
         """The latest list of replicas from the model's controller, or None before its
         first reply.
@@ -109,6 +120,7 @@ class ModelClient:
         self._usage = Usage()
         self._informed_by = model.controller
         """The controller that sent `directory`."""
+        self._informed_at = self.used_at
         self._refusing: dict[NodeId, float] = {}
 
     @property
@@ -184,19 +196,47 @@ class ModelClient:
 
     def on_directory(self, directory: Directory) -> None:
         """Accept the controller's directory, unless a new controller serves a different model."""
-        before = self.directory.spec if self.directory else None
+        before = self.directory.model_id if self.directory else None
         if self.directory is not None and before is None:
             return  # Sessions that have not noticed the end yet must not go on with another model.
-        is_other = before and directory.spec and directory.spec.id != before.id
+        is_other = before is not None and directory.model_id not in (None, before)
         if is_other and self._informed_by != self.controller:
             directory = Directory(self.name, None, message="another model has taken its name")
         self._informed_by = self.controller
+        self._informed_at = trio.current_time()
         self.directory = directory
         self.located.set()
         for assignment in directory.assignments if self.sessions else ():
             if assignment.successor is not None:
                 self.messenger.prepare(assignment.successor)
         self.on_change()
+
+    def is_updated_by(self, directory: Directory) -> bool:
+        """Return whether a directory is that of another version of this client's model."""
+        own = self.directory
+        if own is None or own.spec is None or directory.spec is None:
+            return False
+        return own.model_id == directory.model_id and own.spec.id != directory.spec.id
+
+    def successor(self) -> ModelClient:
+        """Return the client that takes the new requests from now on."""
+        model = PublishedModel(self.name, self.kind, self.controller)
+        client = ModelClient(self.context, self.messenger, model)
+        client._usage = self._usage
+        client.used_at = trio.current_time() if self.users else self.used_at
+        self.is_replaced = True
+        self._informed_at = trio.current_time()
+        return client
+
+    def _end_if_unloaded(self) -> None:
+        """End a replaced client if its controller and its replicas have given up its version."""
+        directory = self.directory
+        is_forgotten = trio.current_time() > self._informed_at + RETIRED_S
+        if not (self.is_replaced and is_forgotten and directory and directory.spec):
+            return
+        if route_of(directory, self.delays, self.excluded, self.context.clock.now()) is None:
+            self.is_outdated = True
+            self.end("it was updated during the request; send the request again")
 
     def end(self, why: str) -> None:
         """Fail all sessions, because the model is not served any more."""
@@ -218,18 +258,22 @@ class ModelClient:
     async def run(self) -> None:
         """Poll the controller for the directory and send heartbeats to the replicas in use.
 
-        Return when the client has no users and the model was stopped or unused for `LINGER_S`.
+        Return when the client has no users and the model was stopped, updated or unused for
+        `LINGER_S`.
         """
         for tick in count():
             if self.context.node.trust.is_revoked(self._informed_by):
                 self.end("the certificate of its controller was revoked")
-            is_stopped = self.directory is not None and self.directory.spec is None
-            if not self.users and (is_stopped or trio.current_time() > self.used_at + LINGER_S):
+            self._end_if_unloaded()
+            spec = self.directory.spec if self.directory else None
+            is_over = self.is_replaced or (self.directory is not None and spec is None)
+            if not self.users and (is_over or trio.current_time() > self.used_at + LINGER_S):
                 return
             if tick % LOCATE_EVERY == 0:
                 with suppress(NotFound):  # Follow a standby that has taken over.
                     self.controller = find_model(self.context, self.name).controller
-                self.messenger.send(self.controller, Locate(self.name, self._usage))
+                version = spec.id if spec and self.is_replaced else None
+                self.messenger.send(self.controller, Locate(self.name, self._usage, None, version))
             if self.sessions:
                 self._refresh_delays()
                 self._send_heartbeats()
@@ -291,8 +335,8 @@ class Gateway:
         self.nursery = nursery
         self._context = context
         self._messenger = messenger
-        self._clients: dict[tuple[str, str], ModelClient] = {}
-        """The clients by the name and kind of their model."""
+        self._clients: dict[tuple[str, str] | ModelClient, ModelClient] = {}
+        """The clients by the name and kind of their model. A replaced one is its own key."""
 
     @asynccontextmanager
     async def using(self, name: str, kind: str, wait_s: float) -> AsyncIterator[ModelClient]:
@@ -354,17 +398,30 @@ class Gateway:
 
     def on_directory(self, node: NodeId, directory: Directory) -> None:
         """Pass a controller's directory to its client, unless the model is known to have ended."""
-        if directory.spec and (tombstone := self._tombstones.get(directory.spec.id)):
+        model = directory.model_id
+        if model is not None and (tombstone := self._tombstones.get(model)):
             directory = Directory(directory.name, None, message=explanation_of(tombstone.reason))
-        for client in self._clients.values():
-            if (client.name, client.controller) == (directory.name, node):
-                client.on_directory(directory)
+        for client in list(self._clients.values()):
+            if (client.name, client.controller) != (directory.name, node):
+                continue
+            own = client.directory.spec if client.directory else None
+            if client.is_replaced:
+                if directory.spec in (None, own):
+                    client.on_directory(directory)
+            elif not directory.is_retired:
+                is_replaced = client.kind != "onnx" and client.is_updated_by(directory)
+                (self._replace(client) if is_replaced else client).on_directory(directory)
+
+    def _replace(self, client: ModelClient) -> ModelClient:
+        self._clients[client] = client
+        successor = self._clients[client.name, client.kind] = client.successor()
+        self.nursery.start_soon(self._run, successor)
+        return successor
 
     def on_ended(self, tombstone: Tombstone) -> None:
         """Fail the sessions of a model that has ended."""
         for client in self._clients.values():
-            spec = client.directory.spec if client.directory else None
-            if spec is not None and spec.id == tombstone.term.model:
+            if client.directory and client.directory.model_id == tombstone.term.model:
                 client.end(explanation_of(tombstone.reason))
 
     def on_reply(self, node: NodeId, reply: SessionReply) -> None:

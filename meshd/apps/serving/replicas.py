@@ -50,7 +50,8 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 REPLICAS_A_SLOT_MAX = 8
 """Maximum number of replicas that a node hosts for each of its job slots.
 
-The stages of one language model count as one replica, so that a single node can run all of them.
+The stages and versions of one model count as one replica, so that a single node can run all of its
+stages, and a full node can be updated.
 """
 
 LEASE_S = 300.0
@@ -126,6 +127,8 @@ class LoadedPart:
         self, context: DaemonContext, messenger: ModelMessenger, controller: NodeId, load: Load
     ) -> None:
         self.controller = controller
+        self.model = load.model_id
+        """The id of the model, which all of its versions share."""
         self.term = load.term
         """The number of the term in which `controller` has last renewed the lease."""
         self.lease = trio.move_on_at(trio.current_time() + LEASE_S)
@@ -410,7 +413,7 @@ class ReplicaHost:
                 part.term = load.term
                 part.lease.deadline = trio.current_time() + LEASE_S
                 part.report()
-        elif (error := self._refusal(controller, load.spec.id)) is not None:
+        elif (error := self._refusal(controller, load.model_id)) is not None:
             self._fail(controller, load, error)
         elif load.stage < len(load.spec.parts):
             part = LoadedPart(self._context, self._messenger, controller, load)
@@ -427,7 +430,7 @@ class ReplicaHost:
         runner = node.scheduler.runner
         if code := runner.policy_refusal(controller, "onnx"):
             return MeshError(code, _REFUSALS.get(code, "it does not trust the model's controller"))
-        others = {other: p.controller for (other, _), p in self._parts.items() if other != model}
+        others = {p.model: p.controller for p in self._parts.values() if p.model != model}
         if len(others) >= REPLICAS_A_SLOT_MAX * self._context.config.slots:
             limit = f"the limit is {REPLICAS_A_SLOT_MAX} per slot"
             return MeshError("replicas-full", f"it holds {len(others)} replicas; {limit}")
@@ -447,8 +450,8 @@ class ReplicaHost:
 
     def unload_model(self, model: int) -> None:
         """Stop the replicas of a model that has ended."""
-        for (each, _), part in self._parts.items():
-            if each == model:
+        for part in self._parts.values():
+            if part.model == model:
                 part.state = "failed"
                 part.lease.cancel()
 

@@ -1,4 +1,4 @@
-"""API handlers that serve, list and stop models, and run inference on frames or chat requests."""
+"""API handlers that serve, update, list and stop models, and run inference on them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,14 @@ from meshd.apps.serving.model_names import (
     find_model,
     published_models,
 )
-from meshd.apps.serving.schema import FramesRequest, ListModelsRequest, ServedModel, ServeRequest
+from meshd.apps.serving.schema import (
+    FramesRequest,
+    ListModelsRequest,
+    ServedModel,
+    ServeRequest,
+    UpdateModelRequest,
+)
+from meshd.base.names import matching_models
 from meshd.daemon.access.decision import is_visible
 from meshd.daemon.access.owners import Holding, Inventory, WorkClaim
 from meshd.daemon.access.rules import Subject
@@ -39,6 +46,7 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric
 
     from meshd.apps.serving.controller_groups import ControllerGroups
+    from meshd.apps.serving.logic.failover import ControllerGroup
     from meshd.apps.serving.serving import Serving
     from meshd.daemon.applications.streams import MeshStream
     from protocols.stream import Target
@@ -48,7 +56,7 @@ class ModelsApi(Application):
     """The handlers for served models.
 
     Any daemon in the mesh accepts inference requests for a model. Only its controller, and the
-    daemon at which it was served, can stop it.
+    daemon at which it was served, can stop it. Only the latter can update it.
     """
 
     targets = ("serve",)
@@ -107,9 +115,18 @@ class ModelsApi(Application):
         regions = [place.region for place in places if request.only_in_region]
         placements = [PlacementSpec(region=each, sunlit=request.sunlit) for each in regions]
         placements = placements or [PlacementSpec(sunlit=request.sunlit)]
-        replicas = 1 if request.kind == "chat" else max(request.replicas, request.replicas_max)
-        slots = max(1, len(places)) * max(1, len(request.parts)) * replicas
-        return RequestedWork(request.name, ("onnx",), slots, tuple(placements))
+        replicas = max(request.replicas, request.replicas_max)
+        slots = _slots(request.kind, len(places), len(request.parts), replicas)
+        name = "" if request.dry_run else request.name
+        return RequestedWork(name, ("onnx",), slots, tuple(placements))
+
+    def updated_work(self, model: str, request: UpdateModelRequest) -> RequestedWork:
+        """Describe the work of `update`, which replaces that of the version that answers."""
+        old = self._own_group(model).deployment
+        before = _slots(old.spec.kind, len(old.places), len(old.spec.parts), old.replicas_max)
+        return dataclasses.replace(
+            self.work(request), name=old.spec.name, slots_before=before, is_dry_run=request.dry_run
+        )
 
     def checked_work(self, request: ServeRequest) -> RequestedWork:
         """Describe the work that `check_serving` asks about, which claims no name yet."""
@@ -121,7 +138,7 @@ class ModelsApi(Application):
 
     async def list_models(self, request: ListModelsRequest) -> list[ServedModel]:
         """List all models served in the mesh, sorted by name."""
-        published = self._visible_models()
+        published = self._visible_models(self._unadvertised())
         models = [self._describe(model) for model in published]
 
         async def add_report(model: PublishedModel, description: ServedModel) -> None:
@@ -142,6 +159,9 @@ class ModelsApi(Application):
         try:
             return self._describe(find_model(self._context, model))
         except NotFound as error:
+            own = {each.name: each for each in self._unadvertised()}
+            if names := matching_models(model, own):
+                return self._describe(own[names[0]])
             groups = self._groups()
             raise (groups.tombstones.explain(model, error) if groups else error) from None
 
@@ -164,7 +184,9 @@ class ModelsApi(Application):
                 already controls the maximum number of models.
         """
         self._context.check_store()
-        self.serving.controllers.start(request)
+        ordered = self.serving.controllers.start(request)
+        if request.dry_run:
+            return ordered
         await self._context.driver.wait_until(lambda: self._is_published(request.name))
         warnings = []
         if self._context.node.roll_calls:
@@ -173,7 +195,29 @@ class ModelsApi(Application):
                 f"serves a model called {request.name}, clients can get answers from either; "
                 "choose a name that nobody else uses"
             )
-        return replace(self.served_model(request.name), warnings=warnings)
+        return replace(self.served_model(request.name), warnings=warnings, changes=ordered.changes)
+
+    def update(self, model: str, request: UpdateModelRequest) -> ServedModel:
+        """Order a new version of a model, which takes over once it has loaded. This does not wait.
+
+        Raises:
+            MeshError: "not-keeper" if the model was served from another daemon, "wrong-kind" if
+                the version is of another kind, or as `serve` does.
+        """
+        self._context.check_store()
+        group = self._own_group(model)
+        changes = self.serving.controllers.update(group, request)
+        return replace(self.served_model(group.deployment.spec.name), changes=changes)
+
+    def _own_group(self, model: str) -> ControllerGroup:
+        """Return the group of a model that was served from this daemon, or raise `MeshError`."""
+        found = self.served_model(model)
+        groups = self._groups()
+        if groups and (group := groups.own_named(found.name)):
+            return group
+        where = found.origin or f"the node that `meshd model show` names at {found.keeper}"
+        message = f"{found.name} was not served from here; update it at {where}, or stop it at "
+        raise MeshError("not-keeper", f"{message}{found.keeper} and serve it anew")
 
     async def stop_serving(self, model: str) -> ServedModel:
         """Stop serving a model and unload its replicas.
@@ -202,9 +246,20 @@ class ModelsApi(Application):
         gateway.find(model, "onnx")
         return Duplex(partial(stream_frames, gateway, model, request, body))
 
-    def _visible_models(self) -> list[PublishedModel]:
+    def _visible_models(self, more: Iterable[PublishedModel] = ()) -> list[PublishedModel]:
         user_of = partial(self._context.owners.user_of, "model")
-        return [each for each in published_models(self._context) if is_visible(user_of(each.name))]
+        models = sorted((*published_models(self._context), *more))
+        return [each for each in models if is_visible(user_of(each.name))]
+
+    def _unadvertised(self) -> list[PublishedModel]:
+        """Return the models served from here that no controller advertises, as in a takeover."""
+        groups = self._groups()
+        advertised = {model.name for model in published_models(self._context)}
+        return [
+            PublishedModel(spec.name, spec.public_kind, group.term.controller)
+            for group in (groups.own() if groups else ())
+            if (spec := group.deployment.spec).name not in advertised
+        ]
 
     def _is_published(self, name: str) -> bool:
         me = self._context.me
@@ -224,13 +279,12 @@ class ModelsApi(Application):
         return replace(status, code="name-conflict", message=status.message or message)
 
     def _status(self, model: PublishedModel) -> ServedModel:
-        if model.controller == self._context.me and self.is_serving:
-            from meshd.apps.serving.controllers import describe_controller
-
-            controller = self.serving.controllers.kept.get(model.name)
-            if controller is not None:
-                return describe_controller(self._context, controller)
+        known = self.serving.controllers.describe(model.name) if self.is_serving else None
         controller_name = self._context.names.name_of(model.controller)
+        if known is not None and known.status == "elsewhere":
+            return replace(known, keeper=controller_name)
+        if known is not None and model.controller == self._context.me:
+            return known
         return ServedModel(model.name, model.kind, controller_name, "elsewhere")
 
     # --- OpenAI's protocol ------------------------------------------------------------------------
@@ -273,6 +327,11 @@ class ModelsApi(Application):
         controller = self._context.node.cluster.directory.members[model.controller]
         since = {"created": controller.issued_at // SECOND, "owned_by": controller.presence.name}
         return {"id": model.name, "object": "model", **since}
+
+
+def _slots(kind: str, places: int, stages: int, replicas_max: int) -> int:
+    """Return the number of replicas to which a model may scale."""
+    return max(1, places) * max(1, stages) * (1 if kind == "chat" else replicas_max)
 
 
 def _as_service(model: ServedModel) -> ServiceDetail:
@@ -336,6 +395,14 @@ OPERATIONS = (
         "/v1/served/{model}/frames",
         "Stream input frames to a model and its answers back (full duplex)",
         ModelsApi.frames,
+    ),
+    Operation(
+        "POST",
+        "/v1/served/{model}/update",
+        "Load a new version of a model beside the old one, and hand over to it",
+        ModelsApi.update,
+        starts=ModelsApi.updated_work,
+        status=202,
     ),
     Operation(
         "POST",

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema import NonEmpty, Request
-from protocols.bounds import Name
+from protocols.bounds import Name, Text
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, Outline
 
 WINDOW_MAX = 64
@@ -67,8 +67,8 @@ class ServeRequest(Request, frozen=True):
     heading_deg: float = 0.0
     """Direction in which the places move, clockwise from north."""
     on: Annotated[list[NonEmpty], Meta(max_length=64)] = msgspec.field(default_factory=list)
-    """The only nodes on which the model may be loaded, by name, site or id. Without `over`, they
-    are in order of preference.
+    """The only nodes on which the model may be loaded, by name, site, id or pattern with `*`.
+    Without `over`, they are in order of preference.
     """
     replicas: Replicas = 1
     """Minimum number of replicas for each place."""
@@ -92,6 +92,32 @@ class ServeRequest(Request, frozen=True):
     """The accelerator that a node must have and runs the model on, such as `cuda` or `cpu`. With
     `any`, each node uses its best one.
     """
+    program: Text = ""
+    """The file, folder or Hugging Face name from which the model was made, for reports."""
+    project: Text = ""
+    """Name of the project that the model belongs to; empty if there is none."""
+    dry_run: bool = False
+    """Whether only to check the request and list its `changes`. The blobs need not be uploaded."""
+
+
+class UpdateModelRequest(ServeRequest, frozen=True, kw_only=True):
+    """A whole new version of a served model. A field that is left out gets its default."""
+
+    name: str = ""
+    """Has no effect, because the path names the model."""
+    retry: bool = False
+    """Whether to order the version even if it equals the last one, which was rolled back."""
+
+
+class ModelVersionRow(msgspec.Struct):
+    """One version of a served model."""
+
+    version: int
+    """Number of the version, starting at 1."""
+    program: str
+    """The file, folder or Hugging Face name from which it was made; empty if it is not known."""
+    program_hash: str
+    """Content id of its only file, or of the list of its files."""
 
 
 class ReplicaRow(msgspec.Struct):
@@ -119,6 +145,8 @@ class ReplicaRow(msgspec.Struct):
     """Whether the replica runs queued frames together as one batch; null until it has measured
     that.
     """
+    version: int = 1
+    """Number of the version that the replica holds. Those of a new one are successors."""
 
 
 class ClientRow(msgspec.Struct):
@@ -178,8 +206,8 @@ class ListModelsRequest(Request, frozen=True):
 
 
 class ServedModel(msgspec.Struct):
-    """The status of a served model. Only the daemon that controls the model knows the details;
-    other daemons report its name, kind and controller.
+    """The status of a served model. Only the daemon that controls the model knows all details. The
+    daemon at which it was served knows its versions, and others its name, kind and controller.
     """
 
     name: str
@@ -222,6 +250,26 @@ class ServedModel(msgspec.Struct):
     """
     warnings: list[str] = []
     """Human-readable warnings. Only the answer to a request to serve the model has any."""
+    origin: str | None = None
+    """Name of the node at which the model was served and can be updated; null if not known here."""
+    version: int | None = None
+    """Number of the version last ordered, starting at 1; null if it is not known here."""
+    program: str = ""
+    """The file, folder or Hugging Face name of the version last ordered; empty if not known."""
+    program_hash: str = ""
+    """Content id of that version's only file, or of the list of its files; empty if not known."""
+    project: str = ""
+    """Name of the project from which that version was ordered; empty if there is none."""
+    previous: ModelVersionRow | None = None
+    """The version that answers while the one last ordered loads or after it has failed, or null."""
+    rolled_back: bool = False
+    """Whether the version last ordered has failed to load, so that `previous` goes on."""
+    update_code: str = ""
+    """Error code with which the version last ordered has failed on a node; otherwise empty."""
+    update_message: str = ""
+    """Human-readable reason why the version last ordered does not answer; otherwise empty."""
+    changes: list[str] = []
+    """A phrase for each difference that a request to serve or update makes; empty if none."""
 
 
 class FramesRequest(Request, frozen=True):

@@ -56,8 +56,8 @@ class Serving:
 
     def _on_directory(self, node: NodeId, directory: serve.Directory) -> None:
         self.controllers.on_directory(node, directory)
-        if directory.spec is not None:
-            self.controllers.has_ended(directory.spec.id, node)
+        if directory.model_id is not None:
+            self.controllers.has_ended(directory.model_id, node)
         self.gateway.on_directory(node, directory)
         self.summaries.on_directory(node, directory)
 
@@ -67,7 +67,7 @@ class Serving:
                 self.host.on_work(node, message)
             case serve.Inferred() | serve.SampledToken() | serve.CacheMiss() | serve.Rejected():
                 self.gateway.on_reply(node, message)
-            case serve.Load() if not self.controllers.has_ended(message.spec.id, node):
+            case serve.Load() if not self.controllers.has_ended(message.model_id, node):
                 self.host.on_load(node, message)
             case serve.Unload():
                 self.host.on_unload(node, message)

@@ -197,6 +197,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "POST /v1/served",
         "POST /v1/served/check",
         "POST /v1/served/{model}/frames",
+        "POST /v1/served/{model}/update",
         "POST /v1/served/{model}/stop",
     ),
     AccessRule(("infer", *_READ_OWN), "model"): ("GET /v1/models", "GET /v1/models/{model:path}"),

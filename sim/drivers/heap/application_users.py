@@ -72,7 +72,7 @@ class _Disk(NamedTuple):
 
 @dataclass(slots=True)
 class _Model:
-    """A model that a scenario has served."""
+    """A model that a scenario or a client has served, or a later version of one."""
 
     id: int
     name: str
@@ -89,7 +89,7 @@ class _Model:
     def is_at(self, serving: Serving | None) -> bool:
         """Return whether a node controls this model."""
         controller = serving.controllers.kept.get(self.name) if serving else None
-        return controller is not None and controller.deployment.spec.id == self.id
+        return controller is not None and controller.deployment.model_id == self.id
 
 
 class ApplicationUsers:
@@ -115,11 +115,14 @@ class ApplicationUsers:
         self._streams: list[tuple[StreamOutcome, bytes]] = []
         self._requests: list[RequestOutcome] = []
         self._models: list[_Model] = []
+        self._versions: list[_Model] = []
+        """The models and their updates, whose outputs are the only correct answers."""
         self.executors: dict[str, ModelledExecutor] = {}
         programs = Programs(
             on_tunnel=self._receive,
             on_piped_shard=lambda host, run: self._executor_of(run).work(host, run),
             on_worker_stream=lambda stream, run: self._executor_of(run).accept(stream, run),
+            on_model_order=self._note_orders,
             on_starved=lambda host: self._residents.on_starved(host),
             on_resident=lambda host, incarnation, effect: self._residents.perform(
                 host, incarnation, effect
@@ -341,6 +344,31 @@ class ApplicationUsers:
         self._models.append(
             _Model(number, action.name, cid, blob, action.stages, origin, frozenset(action.on))
         )
+        self._versions.append(self._models[-1])
+
+    def _note_orders(self, host: Host) -> None:
+        """Record the models that the clients of a host have served, updated or stopped."""
+        running = self.applications.running.get(host.name)
+        if running is None or not running.is_serving:
+            return
+        groups = running.serving.controllers.groups
+        disk = self._disk_of(host.name)
+        known = {each.id for each in self._versions}
+        for version in (group.deployment.ordered for group in groups.own()):
+            spec = version.spec
+            cid = spec.parts[0].model
+            if spec.id in known or (blob := host.blobs.get(cid)) is None:
+                continue
+            stages = len(spec.parts) if spec.kind == "chat" else 0
+            on = frozenset(map(self.world.name_of, version.nodes))
+            self._versions.append(_Model(spec.id, spec.name, cid, blob, stages, disk, on))
+            self._models += self._versions[-1:] if spec.id == version.model_id else []
+            self._history.instant(host.name, StartModel(spec.name, cid))
+        for model in self._models:
+            end = groups.tombstones.get(model.id)
+            if end and not (end.reason or model.stops) and end.term.controller == host.id:
+                model.stops.append(disk)
+                self._history.instant(host.name, EndModel(model.name, model.content))
 
     def _stop(self, action: StopModel) -> None:
         nodes = [action.source] if action.source else self.controllers_of(action.name)
@@ -370,7 +398,7 @@ class ApplicationUsers:
         for request in requests if action.tokens else ():
             request.tokens = 0
         self._requests += requests
-        client = _Client(world, action, requests, self._models, self._history)
+        client = _Client(world, action, requests, self._versions, self._history)
         host = world.host(action.source)
         if host.node is None:
             return client.fail(len(requests), SOURCE_DOWN)

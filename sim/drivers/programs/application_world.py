@@ -67,6 +67,8 @@ class Programs(NamedTuple):
     """Starts or ends a user's resident program, for the incarnation of its host that has asked."""
     on_starved: Callable[[Host], None]
     """Kills the users' resident programs on a host that has run out of memory."""
+    on_model_order: Callable[[Host], None]
+    """Records the models that a host's clients have served, updated or stopped."""
 
 
 class WorldApplications:
@@ -292,6 +294,7 @@ class HostApplications(Applications):
         self.driver = HostDriver(shared.world, host)
         self._on_tunnel = partial(shared.programs.on_tunnel, host)
         self._on_worker_stream = shared.programs.on_worker_stream
+        self._on_model_order = shared.programs.on_model_order
         self.context = shared.contexts.create(host, shared.home_of(host), self.driver)
         super().__init__(self.context, {"models": ModelsApi})
         self._api: HostApi | None = None
@@ -301,7 +304,7 @@ class HostApplications(Applications):
         if self._api is None:
             from sim.drivers.programs.host_api import HostApi
 
-            self._api = HostApi(self._world, self._host, self.context, self)
+            self._api = HostApi(self._world, self._host, self.context, self, self._on_model_order)
             self._api.start()
         return self._api
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from starlette.requests import Request
 from starlette.routing import Route
 
 from meshd.apps.files.routes import FilesApi
+from meshd.apps.serving.routes import ModelsApi
 from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.applications.loader import Applications
@@ -33,20 +35,41 @@ _REMEDIES = {
 }
 """The alternative to each resource that is refused although a simulated node has its handler."""
 
+_MODEL_ORDERS = (ModelsApi.serve, ModelsApi.update, ModelsApi.stop_serving)
+"""The handlers that change which models are served."""
+
+_MODEL_HANDLERS = (
+    *_MODEL_ORDERS,
+    ModelsApi.list_models,
+    ModelsApi.served_model,
+    ModelsApi.check_serving,
+)
+"""The handlers of models that are served. Inference is refused, because no model really runs."""
+
 
 class HostApi(PortableApi):
     """The ASGI application that serves the clients of one simulated host until it crashes.
 
     An operation that needs a real machine is refused with "unsupported-action".
+
+    Args:
+        on_model_order: Called after each request that may have served, updated or stopped a model.
     """
 
     def __init__(
-        self, world: World, host: Host, context: DaemonContext, applications: Applications
+        self,
+        world: World,
+        host: Host,
+        context: DaemonContext,
+        applications: Applications,
+        on_model_order: Callable[[Host], None],
     ) -> None:
         started_at = host.local_time(world.now) - (world.now - host.started_at)
         context = replace(context, started_at=started_at, check_space=self._check_space)
         super().__init__(context, applications, self._open_links, is_stopping=lambda: False)
         self.files = FilesApi(context, applications)
+        self.models = applications.get(ModelsApi)
+        self._on_model_order = on_model_order
         self._world = world
         self._host = host
         self._driver = context.driver
@@ -67,11 +90,24 @@ class HostApi(PortableApi):
             self._apps[resource] = self._app_for(resource)
         await self._apps[resource](scope, receive, send)
 
+    def bind(self, handler: Callable[..., Any]) -> Callable[..., Any]:
+        bound = super().bind(handler)
+
+        async def observed(**arguments: Any) -> Any:
+            try:
+                return await bound(**arguments)
+            finally:
+                self._on_model_order(self._host)
+
+        return observed if handler in _MODEL_ORDERS else bound
+
     def _app_for(self, resource: str) -> ASGIApp:
         served = []
         refusals = []
         for each in (each for each in OPERATIONS if _resource_of(each.path) == resource):
-            if resource in _REMEDIES or self.owner_of(each.handler) is None:
+            owner = self.owner_of(each.handler)
+            is_inference = owner is self.models and each.handler not in _MODEL_HANDLERS
+            if resource in _REMEDIES or owner is None or is_inference:
                 refusals.append(Route(each.path, partial(_refuse, each), methods=[each.method]))
             else:
                 served.append(each)

@@ -44,8 +44,8 @@ COPY_BYTES_MAX = 2 << 20
 
 @asynccontextmanager
 async def open_modelled_worker(host: Host, files: Mapping[str, Path]) -> AsyncIterator[ModelWorker]:
-    """Yield a worker for the one blob in `files`, whose path is its CID in the host's store."""
-    (path,) = files.values()
+    """Yield a worker for the first blob in `files`, whose path is its CID in the host's store."""
+    path, *_ = files.values()
     model = host.blobs.get(Cid(path.name))
     assert model is not None
     yield _ModelledWorker(host, model)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, Deployment, ModelController
+from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, ModelController
 from meshd.apps.serving.logic.coverage import IsAllowed, PlaceCoverage
+from meshd.apps.serving.logic.deployment import Deployment
 from meshd.base.waits import REAL_TIME
 from meshd.scheduler.placement.succession import Place
 from protocols.serve import Directory, Load, ModelPart, ModelSpec, ReplicaState, Unload, Usage

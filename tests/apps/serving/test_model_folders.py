@@ -32,7 +32,7 @@ from meshd.apps.serving.models.vocabulary import read_vocabulary
 from meshd.apps.serving.openai_requests import ChatRequest, parse_request
 from meshd.apps.serving.worker.chat_text import ChatText
 from meshd.apps.serving.worker.decoder_stage import sample_token
-from meshd.cli.serve import package_model
+from meshd.client.models import package_model
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import MeshError
 

@@ -151,6 +151,7 @@ _REQUESTS = {
         "POST /v1/executors/{executor}/values/{cid}/drop",
         "POST /v1/executors/{executor}/close",
         "POST /v1/served/{model}/frames",
+        "POST /v1/served/{model}/update",
         "POST /v1/served/{model}/stop",
     ),
     "manage work": (

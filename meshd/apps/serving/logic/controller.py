@@ -15,11 +15,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias
 
-import msgspec
 from msgspec.structs import replace
 
 from meshd.apps.serving.logic.assignments import NEARER_NS, Handover, ReplicaAssigner
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
+from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.base.waits import Pace
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
@@ -32,7 +32,6 @@ from protocols.serve import (
     ASSIGNMENTS_MAX,
     Directory,
     Load,
-    ModelSpec,
     ReplicaAssignment,
     ReplicaPlacement,
     ReplicaState,
@@ -84,31 +83,6 @@ SETTLE_NS = 3 * SECOND
 
 Outgoing: TypeAlias = list[tuple[NodeId, ServeMessage]]
 """Messages for the caller to send, as pairs of destination node and message."""
-
-
-class Deployment(msgspec.Struct, frozen=True):
-    """The desired state of a served model: which model to serve, where, and with how many replicas.
-
-    If both `places` and `nodes` are empty, the model is served near each of its clients.
-    """
-
-    spec: ModelSpec
-    begun_at: Instant
-    """Mission time at which the model was first served."""
-    places: tuple[Place, ...] = ()
-    """The places over which replicas are kept (`--region`)."""
-    nodes: tuple[NodeId, ...] = ()
-    """The only nodes that may host replicas, in order of preference (`--on`)."""
-    replicas: int = 1
-    """Minimum number of replicas for each place."""
-    replicas_max: int = 1
-    """Maximum number of replicas for each place, which autoscaling may reach under load."""
-    avoids_old_nodes: bool = False
-    """Has no effect, and only keeps its place in stored deployments."""
-    origin_certificate: tuple[NodeId, int] | None = None
-    """The operator and serial number of the origin's latest known certificate, if it has one."""
-    constraints: ModelConstraints | msgspec.UnsetType = msgspec.UNSET
-    """The placement constraints, which are stored and sent only if there are any."""
 
 
 @dataclass(slots=True)
@@ -170,6 +144,8 @@ class ModelController:
         self._coverage_reader = coverage_reader
         self._pace = pace
         self._spec = deployment.spec
+        self._model = None if deployment.model_id == self._spec.id else deployment.model_id
+        """The id of the model, if it is not that of this version."""
         constraints = deployment.constraints or ModelConstraints()
         self._rules = coverage_reader.rules(constraints, deployment.places)
         is_free = constraints.accelerator == ANY_ACCELERATOR
@@ -201,6 +177,12 @@ class ModelController:
         """Whether every stage of the model has at least one ready replica."""
         stages = {stage for node, stage in self.replicas if self.is_loaded(node, stage)}
         return len(stages) == len(self._spec.parts)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the model is ready, and so is every holder that has not failed or gone silent."""
+        awaited = (each for each in self.assignments if each.holder not in (None, *self._excluded))
+        return self.is_ready and all(self.is_loaded(each.holder, each.stage) for each in awaited)
 
     def is_loaded(self, node: NodeId | None, stage: int) -> bool:
         """Return whether a node has reported its replica of a stage as ready."""
@@ -237,6 +219,12 @@ class ModelController:
             for assignment in placement.assignments:
                 self.clients.setdefault(NodeId(assignment.place), Subscriber(Usage(), now))
 
+    def succeed(self, former: ModelController) -> None:
+        """Take over the clients and the record of handovers from the previous version."""
+        self.clients = {n: Subscriber(c.usage, c.heard_at) for n, c in former.clients.items()}
+        self.handovers = deque((*former.handovers, *self.handovers), HANDOVERS_MAX)
+        self.handover_count += former.handover_count
+
     def on_state(self, node: NodeId, state: ReplicaState, now: Instant) -> None:
         """Record the state that a replica has reported, and exclude its node if the
         replica failed.
@@ -270,13 +258,20 @@ class ModelController:
     def stop(self, why: str) -> Outgoing:
         """Return the messages that unload all replicas and tell all clients why serving ends."""
         gone = Directory(self._spec.name, None, message=why)
-        unloads: Outgoing = [(node, Unload(self._spec.id, stage)) for node, stage in self.replicas]
-        return unloads + [(node, gone) for node in self.clients]
+        return self.unloads() + [(node, gone) for node in self.clients]
+
+    def unloads(self) -> Outgoing:
+        """Return the messages that unload all replicas."""
+        return [(node, Unload(self._spec.id, stage)) for node, stage in self.replicas]
 
     # --- time -------------------------------------------------------------------------------------
 
-    def advance(self, now: Instant) -> tuple[Outgoing, list[Handover]]:
+    def advance(
+        self, now: Instant, *, is_announced: bool = True
+    ) -> tuple[Outgoing, list[Handover]]:
         """Update the replica assignments of every place for the current time.
+
+        Clients are told of changes only if this version of the model `is_announced`.
 
         Returns:
             The messages to send (load and unload requests, and changed directories), and the
@@ -300,7 +295,7 @@ class ModelController:
         outgoing = self._evict(now) + self._renew(now)
         hosts = [] if self.replicas else self._coverage_reader.hosts(self.deployment.nodes)
         self._refusals = self._rules.explain(hosts, partial(self._refusal, now=now))
-        return outgoing + self._notify_clients(), changes
+        return outgoing + (self._notify_clients() if is_announced else []), changes
 
     def _is_settled(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> bool:
         """Return whether a place's assignments stay as they are, whatever its other candidates.
@@ -483,7 +478,8 @@ class ModelController:
                 replica.renew_at = now + self._pace.stretch(RENEW_NS)
                 if self._liveness.on_heartbeat_due((node, stage), self._grace(node, stage, now)):
                     self._excluded.add(node, now + self._pace.stretch(EXCLUSION_NS))
-                outgoing.append((node, Load(self._spec, stage, self.term, self._accelerator)))
+                load = Load(self._spec, stage, self.term, self._accelerator, self._model)
+                outgoing.append((node, load))
         self._liveness.retain(self.replicas)
         return outgoing
 
@@ -528,7 +524,8 @@ class ModelController:
         ready.sort(key=lambda key: (key[0] in self._excluded, -self.replicas[key].wanted_at, key))
         message = self.diagnosis()[:TEXT_MAX]
         shown = tuple(sorted(ready[:ASSIGNMENTS_MAX]))
-        return Directory(self._spec.name, self._spec, tuple(assignments), shown, message)
+        spec = self._spec
+        return Directory(spec.name, spec, tuple(assignments), shown, message, model=self._model)
 
     def _as_loaded(self, assignment: ReplicaAssignment) -> ReplicaAssignment:
         """Return an assignment as clients see it, without nodes that have not loaded the

@@ -17,7 +17,8 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import replace
 
-from meshd.apps.serving.logic.controller import Deployment, Outgoing
+from meshd.apps.serving.logic.controller import Outgoing
+from meshd.apps.serving.logic.deployment import Deployment
 from meshd.network.forwarding.liveness import Liveness
 from protocols.serve import STANDBYS_MAX, ControlState, ControlTerm, ReplicaPlacement
 from protocols.types import SECOND, Duration, Instant, NodeId
@@ -106,11 +107,33 @@ class ControllerGroup:
         """Replace the term with a tombstone, which is retransmitted until every peer has it."""
         self._begin_term(controller=self._me, standbys=(), is_stopped=True)
 
+    def revise(self, deployment: Deployment) -> None:
+        """Replace the deployment, and begin a term, with which the members get the new one."""
+        self.deployment = deployment
+        self._begin_term()
+
+    def is_dismissing(self, node: NodeId) -> bool:
+        """Return whether a node is no member any more, but may not have heard so yet."""
+        return node in self._peers and node not in self.term.members
+
     def inform(self, nodes: Iterable[NodeId]) -> None:
         """Retransmit the tombstone to further nodes too, as far as there is room for peers."""
         for node in nodes:
             if node != self._me and len(self._peers) < PEERS_MAX:
                 self._peers.setdefault(node, None)
+
+    def on_deployment(self, term: ControlTerm, deployment: Deployment) -> None:
+        """Merge the deployment that came with a peer's term into this one. Call `on_state` next.
+
+        If the later term lacks some of the result, a new term spreads it.
+        """
+        is_later = _precedence(term) >= _precedence(self.term)
+        spread = deployment if is_later else self.deployment
+        self.deployment = self.deployment.merged(deployment)
+        if self.deployment.precedence > spread.precedence:
+            self._adopt(term if is_later else self.term)
+            if self.is_member:
+                self._begin_term()
 
     def on_state(self, node: NodeId, state: ControlState) -> Outgoing:
         """Adopt a peer's term if it is newer, and return the reply that the peer is owed."""

@@ -1,0 +1,229 @@
+"""Updates of a served model, as a blue-green deployment with a make-before-break handover.
+
+Each version has its own `ModelSpec.id`, replicas and `ModelController`. The new version loads
+beside the one that answers, and clients hear of it only when it is ready. If it cannot be loaded,
+it is rolled back. Only the model's origin orders versions, and the controller decides their fate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from meshd.apps.serving.logic.controller import CLIENT_NS, ModelController, Outgoing
+from meshd.apps.serving.logic.deployment import Deployment
+from meshd.apps.serving.logic.host_rules import ModelConstraints
+from meshd.base.waits import Pace
+from meshd.scheduler.placement.succession import Place
+from protocols.cid import cid_of
+from protocols.serve import Locate, ModelSpec, ReplicaState
+from protocols.types import Instant, NodeId
+
+CRASHES_MAX = 3
+"""Number of crashes of its workers after which a new version is rolled back."""
+
+RETIRED_MAX = 4
+"""Maximum number of replaced versions that stay loaded for the requests that began on them."""
+
+MODEL_FAULTS = ("bad-model", "memory-limit")
+"""The codes with which a replica blames the model, so that another attempt would fail too."""
+
+_NAMED_ONLY = ("model files", "outlines")
+"""The settings whose values are hashes, which mean nothing to a reader."""
+
+
+class VersionHandover:
+    """Runs the versions of one model that are not announced to clients: the next and former ones.
+
+    Args:
+        create: Returns a new controller for a version.
+    """
+
+    def __init__(self, create: Callable[[Deployment], ModelController], pace: Pace) -> None:
+        self.trial: ModelController | None = None
+        """The controller of the version that is being loaded."""
+        self.retired: list[ModelController] = []
+        """The controllers of the replaced versions that clients may still use, oldest first."""
+        self._create = create
+        self._pace = pace
+        self._crashes = 0
+        self._linger_until: Instant = 0
+        """Time until which replaced versions stay for clients that this node does not know yet."""
+
+    @property
+    def controllers(self) -> list[ModelController]:
+        return [*self.retired, *filter(None, [self.trial])]
+
+    def on_state(self, node: NodeId, state: ReplicaState, now: Instant) -> None:
+        """Pass a replica's report to the controller of its version, if that is one of these."""
+        for controller in self.controllers:
+            if controller.deployment.spec.id == state.model:
+                controller.on_state(node, state, now)
+                self._crashes += controller is self.trial and state.code == "crashed"
+
+    def on_locate(self, node: NodeId, locate: Locate, now: Instant) -> Outgoing:
+        """Keep a replaced version for a client, and return its directory if it is still loaded."""
+        return [
+            (node, replace(directory, is_retired=True))
+            for controller in self.retired
+            if controller.deployment.spec.id == locate.version
+            for _, directory in controller.on_locate(node, locate.usage, now)
+        ]
+
+    def follow(
+        self, running: ModelController, deployment: Deployment, now: Instant
+    ) -> ModelController:
+        """Return the controller that answers clients, after a peer has sent its deployment.
+
+        It is a new one if another node has switched to a later version meanwhile.
+        """
+        if running.deployment.spec.id == deployment.spec.id:
+            running.deployment = deployment
+            return running
+        if self.trial is not None and self.trial.deployment.spec.id == deployment.spec.id:
+            self.trial = None  # Its replicas pass to the new controller, or their leases run out.
+        return self._switch(running, self._create(deployment), now)
+
+    def _switch(
+        self, running: ModelController, successor: ModelController, now: Instant
+    ) -> ModelController:
+        successor.succeed(running)
+        if running.replicas:
+            self.retired.append(running)
+            self._linger_until = now + self._pace.stretch(CLIENT_NS)
+        return successor
+
+    def advance(
+        self, running: ModelController, deployment: Deployment, now: Instant
+    ) -> tuple[ModelController, Deployment, Outgoing]:
+        """Load the version that a deployment wants, and switch to it or roll it back.
+
+        Returns:
+            The controller that answers clients from now on, the deployment with the outcome of its
+                update if there is one, and the messages to send.
+        """
+        wanted = deployment.wanted
+        outgoing = self._advance_retired(now)
+        if self.trial is not None and self.trial.deployment.spec.id != wanted.spec.id:
+            outgoing += self.trial.unloads()
+            self.trial = None
+        if running.deployment.spec.id == wanted.spec.id:
+            running.deployment = wanted
+            return running, wanted, outgoing
+        if self.trial is None:
+            self.trial = self._create(wanted)
+            self._crashes = 0
+        trial = self.trial
+        trial.term = running.term
+        trial.clients = dict(running.clients)  # Without fixed places, replicas follow the clients.
+        outgoing += trial.advance(now, is_announced=False)[0]
+        fault = trial.failure[1] if trial.failure else None
+        if fault and (fault.code in MODEL_FAULTS or self._crashes >= CRASHES_MAX):
+            return running, replace(deployment, failure=(fault.code, fault.message)), outgoing
+        if not trial.is_complete:
+            return running, deployment, outgoing
+        self.trial = None
+        return self._switch(running, trial, now), wanted, outgoing
+
+    def _advance_retired(self, now: Instant) -> Outgoing:
+        """Keep the former versions that clients still ask for, and unload the others."""
+        outgoing: Outgoing = []
+        used = [each for each in self.retired if each.clients or now < self._linger_until][
+            -RETIRED_MAX:
+        ]
+        for each in self.retired:
+            outgoing += each.advance(now, is_announced=False)[0] if each in used else each.unloads()
+        self.retired = used
+        return outgoing
+
+
+def with_update(deployment: Deployment, new: Deployment) -> Deployment:
+    """Return a deployment in which `new` is the version last ordered, and replaces any other.
+
+    A version with the same files and settings as the one that answers takes over its replicas.
+    """
+    last = deployment.ordered.identity
+    version = replace(
+        new.identity,
+        number=last.number + 1,
+        model=deployment.model_id,
+        ordered_at=max(new.begun_at, last.ordered_at + 1),
+    )
+    if _settings(new, str) == _settings(deployment, str) and not _moves(new):
+        new = replace(new, spec=deployment.spec)
+    update = replace(new, begun_at=deployment.begun_at, version=version)
+    return replace(deployment, update=update, failure=UNSET)
+
+
+def _moves(deployment: Deployment) -> bool:
+    """Return whether some place moves, and so starts anew from its point with each version."""
+    return any(place.region and place.region.speed_km_h for place in deployment.places)
+
+
+def describe_changes(
+    old: Deployment | None, new: Deployment, name_of: Callable[[NodeId], str]
+) -> list[str]:
+    """Return a phrase for each difference between two versions, or for all of a first one."""
+
+    def words(version: Deployment) -> dict[str, str]:
+        names = {"program": version.identity.program, "project": version.identity.project}
+        return {key: text for key, text in (names | _settings(version, name_of)).items() if text}
+
+    changes = list(_phrases(words(old) if old else {}, words(new)))
+    is_same = old is None or _settings(old, str) == _settings(new, str)
+    return changes if changes or is_same else ["nodes changed to others with the same names"]
+
+
+def _phrases(old: dict[str, str], new: dict[str, str]) -> Iterator[str]:
+    for name in {**old, **new}:
+        if name not in new:
+            yield f"{name} removed"
+        elif name not in old:
+            yield f"{name} added" if name in _NAMED_ONLY else f"{name} set to {new[name]}"
+        elif old[name] != new[name]:
+            values = "" if name in _NAMED_ONLY else f" from {old[name]} to {new[name]}"
+            yield f"{name} changed{values}"
+
+
+def _settings(version: Deployment, name_of: Callable[[NodeId], str]) -> dict[str, str]:
+    """Return everything that decides how a version is served, in words. An unused one is ""."""
+    spec = version.spec
+    constraints = version.constraints or ModelConstraints()
+    placement = constraints.placement
+    areas = [place.region.area for place in version.places if place.region and place.region.area]
+    return {
+        "model files": program_hash(spec),
+        "stages": str(len(spec.parts)) if spec.kind == "chat" else "",
+        "context": str(spec.context or ""),
+        "memory": f"{spec.memory_bytes >> 20} MiB",
+        "quota": f"{spec.quota:.15g} per second" if spec.quota else "",
+        "regions": "; ".join(map(_place_text, version.places)),
+        "outlines": repr(areas) if areas else "",
+        "nodes": ", ".join(map(name_of, version.nodes or placement.nodes)),
+        "replicas": str(version.replicas),
+        "maximum replicas": str(version.replicas_max),
+        "labels": ", ".join(sorted(placement.labels)),
+        "operator": placement.operator,
+        "accelerator": constraints.accelerator,
+        "spread": placement.spread,
+        "sunlit": "yes" * placement.sunlit,
+        "only in region": "yes" * constraints.only_in_region,
+    }
+
+
+def _place_text(place: Place) -> str:
+    region = place.region
+    text = place.name
+    if region and place.has_radius:
+        text += f" within {region.radius_km:.15g} km"
+    if region and region.speed_km_h:
+        text += f" at {region.speed_km_h:.15g} km/h, heading {region.heading_deg:.15g}"
+    return text
+
+
+def program_hash(spec: ModelSpec) -> str:
+    """Return the CID of a model's only file, or else that of the list of its files' CIDs."""
+    blobs = spec.blobs
+    return blobs[0] if len(blobs) == 1 else cid_of(" ".join(blobs).encode())

@@ -1,0 +1,226 @@
+"""The options that describe a served model, for its commands and for its table in a project."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import typer
+
+from meshd.base.units import parse_mebibytes
+from meshd.client.options.completion import complete_node
+from meshd.client.options.program import OperatorName
+from meshd.host.adapters.region_files import read_outline
+from protocols.errors import InputError
+
+EVERYWHERE = "everywhere"
+"""Value of `--region` that serves the model over each client instead of over fixed places."""
+
+Over = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--region",
+        help="City, LAT,LON point, named region or GeoJSON file over which to keep the model "
+        "loaded. Can be repeated. "
+        "Default: everywhere, which means over each client.",
+    ),
+]
+On = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--on",
+        help="Load the model only on this node, or on those that match a pattern with *. Can be "
+        "repeated or comma-separated. Without --region, the nodes are in order of preference.",
+        autocompletion=complete_node,
+    ),
+]
+Labels = Annotated[
+    list[str] | None,
+    typer.Option("--label", help="Use only nodes that have this label. Can be repeated."),
+]
+Accelerator = Annotated[
+    str,
+    typer.Option(
+        "--accelerator",
+        help="Use only nodes that have this accelerator, such as cuda or cpu, and run the model on "
+        "it. Default: the best accelerator of each node.",
+    ),
+]
+Spread = Annotated[
+    Literal["planes", "operators"] | None,
+    typer.Option(
+        "--spread", help="Spread the replicas of each place over orbital planes or over operators."
+    ),
+]
+Sunlit = Annotated[bool, typer.Option("--sunlit", help="Use only nodes that are in sunlight.")]
+OnlyInRegion = Annotated[
+    bool,
+    typer.Option(
+        "--only-in-region",
+        help="Use only nodes that are over a --region, even if requests then have to wait. "
+        "Default: the nearest node serves while no satellite is overhead.",
+    ),
+]
+Radius = Annotated[
+    float | None,
+    typer.Option(
+        "--radius-km",
+        help="Use only satellites within this distance of the place, in km. A smaller radius "
+        "gives shorter round trips and more handovers. Default: any "
+        "satellite in view of a city or point, and 1000 around an outline.",
+    ),
+]
+Replicas = Annotated[
+    int,
+    typer.Option("--replicas", min=1, max=16, help="Minimum number of replicas for each place."),
+]
+ReplicasMax = Annotated[
+    int,
+    typer.Option(
+        "--replicas-max",
+        min=1,
+        max=16,
+        help="Maximum number of replicas for each place when scaling up under load.",
+    ),
+]
+Quota = Annotated[
+    float,
+    typer.Option(
+        "--quota",
+        min=0,
+        help="Rate limit for each client daemon at each replica, in requests per second; 0 means "
+        "no limit.",
+    ),
+]
+Stages = Annotated[
+    int | None,
+    typer.Option(
+        "--split",
+        min=1,
+        help="Number of pipeline stages to split a language model into. Default: enough to keep "
+        "each stage within 512 MB, or as close to that as the model allows.",
+    ),
+]
+Bits = Annotated[
+    Literal["4", "8", "32"] | None,
+    typer.Option(
+        "--bits",
+        help="Bits per weight of a language model: 4 or 8 to quantise it, 32 for full precision. "
+        "Default: 8.",
+    ),
+]
+Context = Annotated[
+    int | None,
+    typer.Option(
+        "--context",
+        min=2,
+        help="Context length of a language model (prompt plus response), in tokens. Default: "
+        "2048, or the model's maximum if that is lower.",
+    ),
+]
+Memory = Annotated[
+    str | None,
+    typer.Option(
+        "--memory",
+        metavar="SIZE",
+        help="Memory limit of each replica, such as 2G, or a number of MiB. Default: estimated "
+        "from the size of the model.",
+    ),
+]
+Speed = Annotated[
+    float, typer.Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
+]
+Heading = Annotated[
+    float,
+    typer.Option(
+        "--heading-deg", help="Heading of a moving place, in degrees clockwise from north."
+    ),
+]
+
+
+@dataclass(frozen=True)
+class ModelOptions:
+    """The options that say how a model is packaged, and where it is served."""
+
+    over: Over = None
+    on: On = None
+    radius_km: Radius = None
+    speed_km_h: Speed = 0.0
+    heading_deg: Heading = 0.0
+    replicas: Replicas = 1
+    replicas_max: ReplicasMax = 4
+    quota: Quota = 0.0
+    stages: Stages = None
+    bits: Bits = None
+    context: Context = None
+    memory: Memory = None
+    label: Labels = None
+    operator: OperatorName = ""
+    accelerator: Accelerator = ""
+    spread: Spread = None
+    sunlit: Sunlit = False
+    only_in_region: OnlyInRegion = False
+
+    def request_keys(self, folder: Path, warn: Callable[[str], None]) -> dict[str, Any]:
+        """Return the keys of a `ServeRequest` that do not depend on the model's files.
+
+        Raises:
+            InputError: If options conflict, or a GeoJSON file in `folder` cannot be read.
+        """
+        places = _fixed_places(self.over or [], self.speed_km_h)
+        nodes = (name.strip() for text in self.on or () for name in text.split(","))
+        optional = {
+            "labels": self.label,
+            "operator": self.operator,
+            "accelerator": self.accelerator,
+            "spread": self.spread,
+            "sunlit": self.sunlit,
+            "only_in_region": self.only_in_region,
+        }
+        return {
+            "on": list(filter(None, nodes)),
+            "quota_hz": self.quota,
+            "radius_km": self.radius_km,
+            "speed_km_h": self.speed_km_h,
+            "heading_deg": self.heading_deg,
+            "replicas": self.replicas,
+            "replicas_max": self.replicas_max,
+            **_memory_limit(self.memory),
+            **_places_with_outlines(places, self.radius_km, folder, warn),
+            **{key: value for key, value in optional.items() if value},
+        }
+
+
+def _fixed_places(over: list[str], speed_km_h: float) -> list[str]:
+    """Return the places that `--region` names, which are none for "everywhere"."""
+    places = [place for place in over if place.lower() != EVERYWHERE]
+    if places and len(places) < len(over):
+        raise InputError("usage", "--region everywhere cannot be combined with other places")
+    if speed_km_h and not places:
+        raise InputError("usage", "--speed-km-h needs a starting point: add --region PLACE")
+    return places
+
+
+def _places_with_outlines(
+    places: list[str], radius_km: float | None, folder: Path, warn: Callable[[str], None]
+) -> dict[str, Any]:
+    """Return the keys of a request that name its places, after reading their GeoJSON files."""
+    if radius_km is not None and not places:
+        warn("--radius-km has no effect without a place: add --region PLACE")
+    radius_km = 1_000.0 if radius_km is None else radius_km
+    read = [read_outline(place, radius_km, folder, warn) for place in places]
+    outlines = {name: outline for name, outline in read if outline}
+    if any(outline != outlines.get(name, "") for name, outline in read):
+        raise InputError("usage", "two GeoJSON files of --region have the same name; rename one")
+    return {"over": [name for name, _ in read], **({"outlines": outlines} if outlines else {})}
+
+
+def _memory_limit(text: str | None) -> dict[str, int]:
+    """Return the key of a request that `--memory` sets, if the option was given."""
+    if text is None:
+        return {}
+    if (mebibytes := parse_mebibytes(text)) == 0:
+        raise InputError("usage", "--memory must be at least 1M")
+    return {"memory_mb": mebibytes}
