@@ -110,12 +110,12 @@ class ControllerGroups:
         advice = "delete the file, and check which models are served: meshd model ls"
         self._saved = self._file.restore(loss, advice) or []
         self.tombstones.restore(self._tombstones_file.restore(loss, advice) or [])
-        own_ids = {deployment.model_id for deployment in own}
+        own_ids = {deployment.spec.id for deployment in own}
         for saved in self._saved:
             if saved.term.is_stopped or saved.term.origin != me or saved.term.model in own_ids:
                 self.by_model[saved.term.model] = ControllerGroup(me, saved)
         for deployment in own:
-            if deployment.model_id not in self.by_model:
+            if deployment.spec.id not in self.by_model:
                 self.found(deployment)
         for model, group in self.by_model.items():  # A crash may come between the files' writes.
             if group.term.is_stopped:
@@ -146,7 +146,7 @@ class ControllerGroups:
     def found(self, deployment: Deployment) -> None:
         """Create the group of a model that is served from this daemon."""
         me = self._context.me
-        term = ControlTerm(deployment.model_id, 0, me, me)
+        term = ControlTerm(deployment.spec.id, 0, me, me)
         self.by_model[term.model] = ControllerGroup(me, SavedGroup(deployment, term))
 
     def on_state(self, node: NodeId, state: ControlState) -> Outgoing:
@@ -307,7 +307,7 @@ class _MeshView:
         running = self.controllers.get(self.deployment.spec.name)
         if running is None:
             return len(self.controllers) < MODELS_MAX
-        return running.deployment.model_id == self.deployment.model_id
+        return running.deployment.spec.id == self.deployment.spec.id
 
     def can_stand_by(self, node: NodeId) -> bool:
         member = self.context.node.cluster.directory.members.get(node)
@@ -374,5 +374,5 @@ def _check_version(deployment: Deployment, model: int) -> None:
     is_bounded = 1 <= deployment.replicas <= deployment.replicas_max <= REPLICAS_MAX
     is_bounded &= len(deployment.places) <= PLACES_MAX and 0 <= deployment.begun_at < 1 << 63
     is_bounded &= 0 <= (deployment.origin_certificate or ("", 0))[1] < 1 << 63
-    if not is_bounded or deployment.model_id != model:
+    if not is_bounded or deployment.spec.id != model:
         raise ProtocolError("bad-message", "a model's deployment is out of bounds")

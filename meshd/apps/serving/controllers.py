@@ -112,7 +112,7 @@ class ModelControllers:
                 await self._wakeup.wait()
 
     def _group_of(self, controller: ModelController) -> ControllerGroup:
-        return self.groups.by_model[controller.deployment.model_id]
+        return self.groups.by_model[controller.deployment.spec.id]
 
     def _advance_controller(
         self, name: str, controller: ModelController, group: ControllerGroup
@@ -411,7 +411,7 @@ class ModelControllers:
             return self._context.driver.report(refusal(node, error))
         now = self._context.clock.now()
         for name, before in self.kept.items():
-            if before.deployment.model_id != state.term.model:
+            if before.deployment.spec.id != state.term.model:
                 continue
             group = self._group_of(before)
             controller = self._handovers[name].follow(before, group.deployment, now)
@@ -435,7 +435,7 @@ class ModelControllers:
         for handover in self._handovers.values():
             handover.on_state(node, state, self._context.clock.now())
         for controller in self.kept.values():
-            if controller.deployment.spec.id == state.model:
+            if controller.deployment.version_id == state.model:
                 was_loaded = controller.is_loaded(node, state.stage)
                 controller.on_state(node, state, self._context.clock.now())
                 if controller.is_loaded(node, state.stage) != was_loaded:
@@ -452,12 +452,12 @@ class ModelControllers:
         if controller is not None and locate.is_probe:
             summary = summarize(describe_controller(self._context, controller))
             # A rival of release 0.10.0 reads the model's id only from the specification.
-            spec = replace(controller.deployment.spec, id=controller.deployment.model_id)
+            spec = controller.deployment.spec
             directory = controller.directory_for(node)
             self._send([(node, replace(directory, spec=spec, summary=summary, model=None))])
         elif controller is not None and self._group_of(controller).is_current:
             now = self._context.clock.now()
-            if locate.version in (None, controller.deployment.spec.id):
+            if locate.version in (None, controller.deployment.version_id):
                 self._send(controller.on_locate(node, locate.usage, now))
             else:
                 self._send(self._handovers[locate.name].on_locate(node, locate, now))

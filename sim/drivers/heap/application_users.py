@@ -89,7 +89,7 @@ class _Model:
     def is_at(self, serving: Serving | None) -> bool:
         """Return whether a node controls this model."""
         controller = serving.controllers.kept.get(self.name) if serving else None
-        return controller is not None and controller.deployment.model_id == self.id
+        return controller is not None and controller.deployment.spec.id == self.id
 
 
 class ApplicationUsers:
@@ -357,12 +357,14 @@ class ApplicationUsers:
         for version in (group.deployment.ordered for group in groups.own()):
             spec = version.spec
             cid = spec.parts[0].model
-            if spec.id in known or (blob := host.blobs.get(cid)) is None:
+            if version.version_id in known or (blob := host.blobs.get(cid)) is None:
                 continue
             stages = len(spec.parts) if spec.kind == "chat" else 0
             on = frozenset(map(self.world.name_of, version.nodes))
-            self._versions.append(_Model(spec.id, spec.name, cid, blob, stages, disk, on))
-            self._models += self._versions[-1:] if spec.id == version.model_id else []
+            model = _Model(version.version_id, spec.name, cid, blob, stages, disk, on)
+            self._versions.append(model)
+            if model.id == spec.id:
+                self._models.append(model)
             self._history.instant(host.name, StartModel(spec.name, cid))
         for model in self._models:
             end = groups.tombstones.get(model.id)

@@ -143,8 +143,8 @@ class ModelController:
         self._inherited: tuple[ReplicaAssignment, ...] = ()
         self._coverage_reader = coverage_reader
         self._pace = pace
-        self._spec = deployment.spec
-        self._model = None if deployment.model_id == self._spec.id else deployment.model_id
+        self._spec = replace(deployment.spec, id=deployment.version_id)
+        self._model = None if self._spec == deployment.spec else deployment.spec.id
         """The id of the model, if it is not that of this version."""
         constraints = deployment.constraints or ModelConstraints()
         self._rules = coverage_reader.rules(constraints, deployment.places)

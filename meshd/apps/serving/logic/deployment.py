@@ -21,8 +21,8 @@ class ModelVersion(msgspec.Struct, frozen=True):
     project: Text = ""
     """The name of the project that the version was ordered from, or "" if there is none."""
     number: Count = 1
-    model: Number | None = None
-    """The id of the model, which is the `ModelSpec.id` of its first version, or None in that."""
+    id: Number | None = None
+    """The id under which replicas and clients know the version, or None if it is the model's."""
     ordered_at: Nanoseconds = 0
     """Mission time of the update, or 0 for the first version. It rises with every update."""
 
@@ -62,10 +62,10 @@ class Deployment(msgspec.Struct, frozen=True):
         return self.version or ModelVersion()
 
     @property
-    def model_id(self) -> int:
-        """The id of the model, which all of its versions share."""
-        model = self.identity.model
-        return self.spec.id if model is None else model
+    def version_id(self) -> int:
+        """The `ModelSpec.id` that replicas and clients get. That of `spec` is the model's."""
+        own = self.identity.id
+        return self.spec.id if own is None else own
 
     @property
     def is_updating(self) -> bool:

@@ -1,6 +1,6 @@
 """Updates of a served model, as a blue-green deployment with a make-before-break handover.
 
-Each version has its own `ModelSpec.id`, replicas and `ModelController`. The new version loads
+Each version has its own id, replicas and `ModelController`. The new version loads
 beside the one that answers, and clients hear of it only when it is ready. If it cannot be loaded,
 it is rolled back. Only the model's origin orders versions, and the controller decides their fate.
 """
@@ -59,7 +59,7 @@ class VersionHandover:
     def on_state(self, node: NodeId, state: ReplicaState, now: Instant) -> None:
         """Pass a replica's report to the controller of its version, if that is one of these."""
         for controller in self.controllers:
-            if controller.deployment.spec.id == state.model:
+            if controller.deployment.version_id == state.model:
                 controller.on_state(node, state, now)
                 self._crashes += controller is self.trial and state.code == "crashed"
 
@@ -68,7 +68,7 @@ class VersionHandover:
         return [
             (node, replace(directory, is_retired=True))
             for controller in self.retired
-            if controller.deployment.spec.id == locate.version
+            if controller.deployment.version_id == locate.version
             for _, directory in controller.on_locate(node, locate.usage, now)
         ]
 
@@ -79,10 +79,10 @@ class VersionHandover:
 
         It is a new one if another node has switched to a later version meanwhile.
         """
-        if running.deployment.spec.id == deployment.spec.id:
+        if running.deployment.version_id == deployment.version_id:
             running.deployment = deployment
             return running
-        if self.trial is not None and self.trial.deployment.spec.id == deployment.spec.id:
+        if self.trial is not None and self.trial.deployment.version_id == deployment.version_id:
             self.trial = None  # Its replicas pass to the new controller, or their leases run out.
         return self._switch(running, self._create(deployment), now)
 
@@ -106,10 +106,10 @@ class VersionHandover:
         """
         wanted = deployment.wanted
         outgoing = self._advance_retired(now)
-        if self.trial is not None and self.trial.deployment.spec.id != wanted.spec.id:
+        if self.trial is not None and self.trial.deployment.version_id != wanted.version_id:
             outgoing += self.trial.unloads()
             self.trial = None
-        if running.deployment.spec.id == wanted.spec.id:
+        if running.deployment.version_id == wanted.version_id:
             running.deployment = wanted
             return running, wanted, outgoing
         if self.trial is None:
@@ -145,21 +145,17 @@ def with_update(deployment: Deployment, new: Deployment) -> Deployment:
     A version with the same files and settings as the one that answers takes over its replicas.
     """
     last = deployment.ordered.identity
+    is_loaded = _settings(new, str) == _settings(deployment, str)
     version = replace(
         new.identity,
         number=last.number + 1,
-        model=deployment.model_id,
+        id=(deployment if is_loaded else new).version_id,
         ordered_at=max(new.begun_at, last.ordered_at + 1),
     )
-    if _settings(new, str) == _settings(deployment, str) and not _moves(new):
-        new = replace(new, spec=deployment.spec)
-    update = replace(new, begun_at=deployment.begun_at, version=version)
+    spec = replace(new.spec, id=deployment.spec.id)
+    places = (deployment if is_loaded else new).places
+    update = replace(new, spec=spec, begun_at=deployment.begun_at, places=places, version=version)
     return replace(deployment, update=update, failure=UNSET)
-
-
-def _moves(deployment: Deployment) -> bool:
-    """Return whether some place moves, and so starts anew from its point with each version."""
-    return any(place.region and place.region.speed_km_h for place in deployment.places)
 
 
 def describe_changes(
