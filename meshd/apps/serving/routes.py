@@ -117,16 +117,15 @@ class ModelsApi(Application):
         placements = placements or [PlacementSpec(sunlit=request.sunlit)]
         replicas = max(request.replicas, request.replicas_max)
         slots = _slots(request.kind, len(places), len(request.parts), replicas)
-        name = "" if request.dry_run else request.name
-        return RequestedWork(name, ("onnx",), slots, tuple(placements))
+        return RequestedWork(
+            request.name, ("onnx",), slots, tuple(placements), is_dry_run=request.dry_run
+        )
 
     def updated_work(self, model: str, request: UpdateModelRequest) -> RequestedWork:
         """Describe the work of `update`, which replaces that of the version that answers."""
         old = self._own_group(model).deployment
         before = _slots(old.spec.kind, len(old.places), len(old.spec.parts), old.replicas_max)
-        return dataclasses.replace(
-            self.work(request), name=old.spec.name, slots_before=before, is_dry_run=request.dry_run
-        )
+        return dataclasses.replace(self.work(request), name=old.spec.name, slots_before=before)
 
     def checked_work(self, request: ServeRequest) -> RequestedWork:
         """Describe the work that `check_serving` asks about, which claims no name yet."""

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema import NonEmpty, Request
+from meshd.daemon.api.schema.base import ProjectName
 from protocols.bounds import Name, Text
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, Outline
 
@@ -94,7 +95,7 @@ class ServeRequest(Request, frozen=True):
     """
     program: Text = ""
     """The file, folder or Hugging Face name from which the model was made, for reports."""
-    project: Text = ""
+    project: ProjectName = ""
     """Name of the project that the model belongs to; empty if there is none."""
     dry_run: bool = False
     """Whether only to check the request and list its `changes`. The blobs need not be uploaded."""

@@ -11,12 +11,10 @@ import typer
 
 from meshd.base.units import parse_mebibytes
 from meshd.client.options.completion import complete_node
+from meshd.client.options.place import EVERYWHERE, Heading, Speed
 from meshd.client.options.program import OperatorName
 from meshd.host.adapters.region_files import read_outline
 from protocols.errors import InputError
-
-EVERYWHERE = "everywhere"
-"""Value of `--region` that serves the model over each client instead of over fixed places."""
 
 Over = Annotated[
     list[str] | None,
@@ -127,15 +125,6 @@ Memory = Annotated[
         metavar="SIZE",
         help="Memory limit of each replica, such as 2G, or a number of MiB. Default: estimated "
         "from the size of the model.",
-    ),
-]
-Speed = Annotated[
-    float, typer.Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
-]
-Heading = Annotated[
-    float,
-    typer.Option(
-        "--heading-deg", help="Heading of a moving place, in degrees clockwise from north."
     ),
 ]
 

@@ -151,12 +151,12 @@ _REQUESTS = {
         "POST /v1/executors/{executor}/values/{cid}/drop",
         "POST /v1/executors/{executor}/close",
         "POST /v1/served/{model}/frames",
-        "POST /v1/served/{model}/update",
         "POST /v1/served/{model}/stop",
     ),
     "manage work": (
         "POST /v1/jobs/{job}/retry",
         "POST /v1/services/{service}/update",
+        "POST /v1/served/{model}/update",
         "POST /v1/services/{service}/check",
     ),
     "": (
