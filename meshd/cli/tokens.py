@@ -235,6 +235,7 @@ def _issue(
     token = auth.grant(authority.seed(), bounds, rights, label=name or earlier_name, user=user_id)
     capability = auth.Capability.read(token, (authority.id,))
     try:
+        _warn_of_namesake(folder, capability)
         record_tokens(folder, [book_entry(capability)])
     except (MeshError, OSError) as error:
         print_warning(
@@ -242,6 +243,19 @@ def _issue(
             f"itself, or run: meshd operator revoke {capability.id} --unlisted"
         )
     _print_capability(token, capability, json)
+
+
+def _warn_of_namesake(folder: Path, new: Capability) -> None:
+    """Warn if a token gives its user a name that another user has, unless it had that before."""
+    from meshd.host.adapters.token_book import read_tokens
+
+    users = [token.user or token.id for token in read_tokens(folder) if token.name == new.label]
+    if new.label and users and new.user not in users:
+        print_warning(
+            f"another user is already called {new.label!r}, and the two do not share their jobs; "
+            f"for one more token of that user, repeat this with --user {users[-1]}, and revoke "
+            f"this token with: meshd operator revoke {new.id}"
+        )
 
 
 def _user_of(folder: Path, earlier: str) -> tuple[str, str]:

@@ -108,3 +108,11 @@ def test_revocations_pass_release_0_5_0_and_outlast_its_lists(acme: Path, tmp_pa
         mesh.start("far", *trust, released=True)
         mesh.start("far", *trust, released=False)
         assert "3 tokens revoked" in meshd("status", home=tmp_path / "far").out
+
+
+def test_a_second_user_of_the_same_name_gets_a_warning(acme: Path) -> None:
+    alice = ("admit", "work", "--name", "alice")
+    first = operator(acme, *alice)
+    successor = operator(acme, *alice, "--user", first.json["id"])
+    assert (first.err, successor.err) == ("", "")
+    assert f"--user {first.json['id']}" in operator(acme, *alice).err
