@@ -11,7 +11,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, TypeAlias
@@ -213,12 +213,19 @@ class Submission:
         return cls(id, parse_seconds(timeout))
 
 
-def send_job(client: Client, job: build.BuiltJob, submission: Submission) -> dict[str, Any]:
-    """Upload a job's files, submit the job, print any warnings, and return the daemon's answer."""
+def send_job(
+    client: Client, job: build.BuiltJob, submission: Submission, attached: ExitStack | None = None
+) -> dict[str, Any]:
+    """Upload a job's files, submit the job, print any warnings, and return the daemon's answer.
+
+    See `submit_job` for `attached`.
+    """
     if submission.strict_s is not None:
         print_status(f"waiting up to {format_duration(submission.strict_s)} for the guardians")
     with TransferProgress() as progress:
-        accepted = submit_job(client, job, submission.id, progress.advance, submission.strict_s)
+        accepted = submit_job(
+            client, job, submission.id, progress.advance, submission.strict_s, attached
+        )
     for warning in accepted.get("warnings", ()):
         print_warning(warning)
     if accepted["existing"]:
@@ -467,7 +474,18 @@ def watch(job: JobName, home: Home = None, json: Json = False) -> None:
     wait_for_job(Client(home), job, json, quiet=False)
 
 
-def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
+def _after_interruption(name: str, *, outlives: bool) -> list[str]:
+    if not outlives:
+        return [f"{name} is cancelled"]
+    return [
+        f"{name} continues; to follow it: meshd job watch {name}",
+        f"to stop it: meshd job cancel {name}",
+    ]
+
+
+def wait_for_job(
+    client: Client, job: str, json: bool, *, quiet: bool, outlives: bool = True
+) -> None:
     """Show a job's progress until it ends, and then print the outcome.
 
     Args:
@@ -475,6 +493,7 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         job: The job's id, or a prefix of it.
         json: Print the job's states as JSON lines instead of text.
         quiet: With `json`, print only the final state.
+        outlives: Whether the job continues after Ctrl-C.
 
     Raises:
         MeshError: "job-failed" if the job failed or was cancelled, or "daemon-gone" if the daemon
@@ -493,9 +512,7 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
                 if json and not quiet:
                     print_json(state)
     except KeyboardInterrupt:
-        name = state.get("job", job)
-        print_status(f"{name} continues; to follow it: meshd job watch {name}")
-        print_status(f"to stop it: meshd job cancel {name}")
+        print_status(*_after_interruption(state.get("job", job), outlives=outlives))
         raise
     if state.get("event") != "ended":
         message = "the daemon stopped before the job finished; start it again to resume the job"

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from meshd.base.units import parse_mebibytes, parse_seconds
-from meshd.cli.job import Submission, send_job
+from meshd.cli.job import Submission, send_job, wait_for_job
 from meshd.cli.job_options import Deadline, Detach
 from meshd.cli.job_run import follow_job
 from meshd.cli.job_stdin import is_stdin_redirected, spooled_stdin
@@ -42,8 +42,9 @@ def exec(
 
     The command finds the folder in $MESHD_FOLDER, and gets neither the program's files nor its
     variables. It is a job, so it waits for the node's next contact. It also runs while the program
-    fails or is stopped, on a drained node, and on a full disk. Ctrl-C cancels it. As with ssh,
-    input from a pipe or a file is passed on, so add </dev/null inside a `while read` loop.
+    fails or is stopped, on a drained node, and on a full disk. Without --detach, it is cancelled
+    when this command ends, as by Ctrl-C or a closed terminal. As with ssh, input from a pipe or a
+    file is passed on, so add </dev/null inside a `while read` loop.
 
     Example: meshd resident exec fire --on s-1-1 -- sh -c 'du -a $MESHD_FOLDER'
     """
@@ -51,12 +52,12 @@ def exec(
         raise InputError("usage", "give a command after a double dash")
     keys = program_keys(command, None, file)
     client = Client(home)
-    with naming_options(keys), ExitStack() as spool:
+    with naming_options(keys), ExitStack() as stack:
         stdin = None
         if is_stdin_redirected():
             client.get("/v1/id")  # Fail before any input is consumed.
             with working("reading standard input, which </dev/null would leave empty"):
-                stdin = Content.of(spool.enter_context(spooled_stdin()))
+                stdin = Content.of(stack.enter_context(spooled_stdin()))
         with working("reading the command's files"):
             job = build_exec(
                 name,
@@ -67,5 +68,9 @@ def exec(
                 output_mb=None if output_size is None else parse_mebibytes(output_size),
                 deadline_s=parse_seconds(deadline),
             )
-        accepted = send_job(client, job, Submission())
-    follow_job(client, accepted, live=True, detach=detach, json=json)
+        accepted = send_job(client, job, Submission(), None if detach else stack)
+        attachment = stack.pop_all()
+    with attachment:
+        if json and not detach:
+            return wait_for_job(client, accepted["job"], json, quiet=True, outlives=False)
+        follow_job(client, accepted, live=True, detach=detach, json=json)

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from meshd.client import Mesh
-from tests.cli.conftest import MESHD, WITHIN_S, meshd, up
+from tests.cli.conftest import MESHD, WITHIN_S, Homes, meshd, up
 from tests.patience import until
 
 pytestmark = [pytest.mark.long, pytest.mark.linux("mounts a tmpfs")]
@@ -152,3 +152,25 @@ def test_piped_input_reaches_the_command_unchanged(tmp_path, size: int) -> None:
         assert sat.result(job) == [data]
     finally:
         meshd("down", home=tmp_path)
+
+
+def test_a_command_ends_with_its_client_unless_it_is_detached(mesh: Homes) -> None:
+    alice = Mesh(mesh["alice"])
+    alice.start_resident("tended", ["sleep", "600"], on="carol")
+    until(lambda: alice.resident("tended")["nodes"][0]["state"] == "proving", WITHIN_S)
+    words = ("resident", "exec", "tended", "--home", str(mesh["alice"]), "--on", "carol")
+    detached = meshd(*words, "--detach", "--", "sleep", "600").out.strip()
+    command = [*MESHD, *words, "--", "sh", "-c", "echo begun; exec sleep 600"]
+    with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as client:
+        assert client.stdout.readline() == b"begun\n"
+        client.kill()
+
+    def states() -> dict[bool, str]:
+        jobs = (each for each in alice.jobs() if each["name"] == "exec tended")
+        return {each["job"] == detached: each["status"] for each in jobs}
+
+    until(lambda: states() == {True: "running", False: "cancelled"}, WITHIN_S)
+    alice.cancel(detached)
+    alice.stop_resident("tended")
+    alice.remove_resident("tended")
+    until(lambda: "tended" not in [each["name"] for each in alice.residents()], WITHIN_S)

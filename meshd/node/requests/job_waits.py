@@ -81,6 +81,8 @@ class JobWaits:
         starts_at = wait.until if words.until else None
         if wait.reason is Awaited.PREDECESSOR and job.row.spec.outputs_of:
             message = self._for_predecessor(name, job.row.spec.outputs_of.job)
+        elif job.row.spec.beside and wait.code == "queue-full":
+            message += ", since other commands of `resident exec` run there; see: meshd job ls"
         elif wait.reason not in (Awaited.STORAGE, Awaited.SECOND_HOLDER):
             has_begun = bool(job.count[Phase.FINISHED] or job.count[Phase.DELIVERED])
             start = describe_start(starts_at, job.deadline, self._now, has_begun=has_begun)

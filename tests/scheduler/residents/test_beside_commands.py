@@ -11,12 +11,14 @@ from msgspec.structs import replace
 from meshd.core import JobSubmitted
 from meshd.core.job_requests import JobSubmission
 from meshd.scheduler.jobs.coordinator.split import can_split
+from meshd.scheduler.jobs.holder.beside import COMMANDS_MAX, RECENT_NS
 from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.jobs.states import JobRow, JobStatus, encode_job_row
 from meshd.scheduler.placement.job_keys import beside_faults
 from protocols.errors import MeshError
 from protocols.features import V10
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
+from protocols.types import SECOND
 from tests.scheduler.residents.resident_fleet import Fleet, running
 
 COMMAND = JobSpec(
@@ -103,3 +105,22 @@ def test_a_node_that_is_too_old_is_refused_by_name() -> None:
     fleet.wait(60)
     with pytest.raises(MeshError, match=r"b: its release of meshd is older than 0\.10\.0"):
         fleet.ask(JobSubmission("mend", command_for(fleet)))
+
+
+def test_forgotten_commands_hold_up_a_repair_only_briefly() -> None:
+    fleet = running()
+    for number in range(COMMANDS_MAX):
+        coordinate(fleet, "a", f"forgotten-{number}")
+    coordinate(fleet, "a", "repair")
+    assert "repair" not in runs_on_b(fleet)
+    fleet.wait(2 * RECENT_NS / SECOND)
+    assert len(runs_on_b(fleet)) == COMMANDS_MAX + 1
+
+
+def test_old_commands_have_a_limit_too(monkeypatch) -> None:
+    monkeypatch.setattr("meshd.scheduler.jobs.holder.beside.ALL_COMMANDS_MAX", 1)
+    fleet = running()
+    coordinate(fleet, "a", "first")
+    coordinate(fleet, "a", "second")
+    fleet.wait(2 * RECENT_NS / SECOND)
+    assert runs_on_b(fleet) == ["first"]

@@ -88,6 +88,7 @@ def test_a_drained_node_runs_more_commands_than_fit_at_once(mesh):
     jobs = [submit(a, COUNT) for _ in range(COMMANDS_MAX + 2)]
     mesh.run_for(0.5)
     assert sum(a.job(job)["counts"]["held"] for job in jobs) == COMMANDS_MAX
+    assert "other commands of `resident exec` run there" in a.job(jobs[-1])["wait"]["message"]
     assert sorted(output(a, job).count(b"run") for job in jobs) == [1, 2, 3, 4, 5, 6]
 
 

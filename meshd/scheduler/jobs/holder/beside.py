@@ -23,7 +23,13 @@ from protocols.jobspec import NO_OPTIONS, RunOptions
 from protocols.types import SECOND, Instant, NodeId
 
 COMMANDS_MAX = 4
-"""Maximum number of commands that a node runs beside its programs at once. Further ones wait."""
+"""Maximum number of recent commands that a node runs beside its programs. Further ones wait."""
+
+RECENT_NS = 30 * SECOND
+"""Time after which a command no longer counts as recent, so that a forgotten one blocks none."""
+
+ALL_COMMANDS_MAX = 32
+"""Maximum number of commands of any age that a node runs beside its programs."""
 
 REVIEW_NS = 2 * SECOND
 """Interval at which a node checks that the programs of running commands keep their origins."""
@@ -73,7 +79,7 @@ class BesideCommands:
                 return Adopt(offer.job, offer.shard, offer.epoch, shard.offer.epoch, ())
         return None
 
-    def refusal(self, origin: NodeId, offer: Offer) -> Finished | Decline | None:
+    def refusal(self, origin: NodeId, offer: Offer, now: Instant) -> Finished | Decline | None:
         """Return a report that fails the job, a refusal for the time being, or None to accept."""
         lease = (offer.job, offer.shard, offer.epoch)
         if fault := self._fault(origin, offer):
@@ -84,8 +90,9 @@ class BesideCommands:
             return Decline(*lease, "job-id-taken")
         if self._disk.refusal not in ("", "disk-full"):
             return Decline(*lease, self._disk.refusal)
-        busy = sum(shard.state is not RunState.DONE for shard in self._shards())
-        if busy >= COMMANDS_MAX or len(self._held) >= HELD_MAX:
+        busy = [shard for shard in self._shards() if shard.state is not RunState.DONE]
+        recent = sum(now - shard.since < RECENT_NS for shard in busy)
+        if recent >= COMMANDS_MAX or len(busy) >= ALL_COMMANDS_MAX or len(self._held) >= HELD_MAX:
             return Decline(*lease, "queue-full")
         return None
 

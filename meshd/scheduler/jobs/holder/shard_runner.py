@@ -270,7 +270,7 @@ class ShardRunner:
         """Accept a command beside a resident program, which starts once its files are here."""
         if adoption := self.beside.adoption_for(origin, offer):
             return self._on_adopt(origin, adoption, now)
-        if refusal := self.beside.refusal(origin, offer):
+        if refusal := self.beside.refusal(origin, offer, now):
             return [self._messenger.send(origin, refusal, now)]
         shard = self._hold(origin, offer, None, now)
         effects = [*self._blobs.add(shard, self._me, is_in_batch=False), *self._start(now)]
