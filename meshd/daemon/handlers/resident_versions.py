@@ -22,7 +22,7 @@ from meshd.scheduler.residents.history import VersionRow
 from meshd.scheduler.residents.secrets import mask, plain_variables, secret_names, secrets_of
 from protocols.bounds import TEXT_MAX
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.jobspec import Environment, JobSpec
+from protocols.jobspec import SECRET_CHARS_MAX, Environment, JobSpec
 
 
 def with_secrets(
@@ -43,7 +43,7 @@ def with_secrets(
     for name in names:
         value = given.get(name)
         env[name] = known.get(name, "") if value is None else value
-    _check_variables(env)
+    _check_variables(env, names)
     if SECRETS_VARIABLE in names:
         raise InputError("bad-job", f"{SECRETS_VARIABLE} lists the secrets, and cannot be one")
     if lacking := [name for name in names if not env[name]]:
@@ -53,7 +53,7 @@ def with_secrets(
         )
     if names:
         env[SECRETS_VARIABLE] = " ".join(names)
-        _check_variables(env)
+        _check_variables(env, names)
     return replace(spec, env=env or UNSET)
 
 
@@ -148,10 +148,11 @@ def _check_change(
         )
 
 
-def _check_variables(env: dict[str, str]) -> None:
+def _check_variables(env: dict[str, str], secrets: Sequence[str]) -> None:
     for name, value in env.items():
-        if len(value) > TEXT_MAX or "\0" in value:
-            rule = f"takes at most {TEXT_MAX:,} characters, and no NUL character"
+        length_max = SECRET_CHARS_MAX if name in secrets else TEXT_MAX
+        if len(value) > length_max or "\0" in value:
+            rule = f"takes at most {length_max:,} characters, and no NUL character"
             raise InputError("bad-job", f"the variable {name} {rule}")
     try:
         msgspec.convert(env, Environment)

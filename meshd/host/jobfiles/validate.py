@@ -27,7 +27,7 @@ from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.host.jobfiles.split_input import count_text_lines, rows_of, settings_in, split_arrays
 from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.coordinator.verification import rule_of
-from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX
+from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX, TEXT_MAX
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, RegionSpec, ShardSpec, StageSpec
 
@@ -48,7 +48,11 @@ def job_faults(spec: JobSpec) -> Iterator[KeyFault]:
     for number, work in enumerate(spec.works):
         place: KeyPath = ("stages", number - 1) if number else ()
         label = f"stage {number}: " if spec.stages else ""
-        for key, message in (*work_faults(work, spec.verify), *_blob_faults(spec, work)):
+        for key, message in (
+            *work_faults(work, spec.verify),
+            *_blob_faults(spec, work),
+            *_variable_faults(work),
+        ):
             yield KeyFault((*place, *key.split(".")), label + message)
     for key, message in (*setting_faults(spec), *_whole_spec_faults(spec)):
         yield KeyFault((key,), message)
@@ -59,6 +63,12 @@ def job_faults(spec: JobSpec) -> Iterator[KeyFault]:
     for index, shard in enumerate(spec.shards):
         for key, message in _shard_faults(spec, index, shard):
             yield KeyFault(("shards", index, key), f"shard {index} {message}")
+
+
+def _variable_faults(work: JobSpec | StageSpec) -> Iterator[tuple[str, str]]:
+    for name, value in (work.env or {}).items():
+        if len(value) > TEXT_MAX:
+            yield "env", f"the variable {name} takes at most {TEXT_MAX:,} characters"
 
 
 def setting_faults(job: Job | JobSpec) -> Iterator[tuple[str, str]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 import msgspec
 from msgspec import msgpack
@@ -17,7 +17,7 @@ from protocols.jobspec import JobSpec
 from protocols.types import Instant
 
 VERSIONS_MAX = 10
-"""Number of the latest versions of a program that its origin keeps on record."""
+"""Number of the latest versions of a program that its origin keeps, besides those in use."""
 
 STORE_SHARE = 0.1
 """Share of the blob store that may be held for versions which only the history needs."""
@@ -88,15 +88,22 @@ class VersionHistory:
                 self._keep(version)
         for rollout in rollouts.values():
             if rollout.goal != "remove":
-                self.record(rollout.row, None, None)
+                self.record(rollout.row, None, None, rollout.versions_in_use)
             elif not rollout.nodes:
                 self.forget_secrets(rollout.name)
 
-    def record(self, program: ProgramRow, before: JobSpec | None, now: Instant | None) -> None:
+    def record(
+        self,
+        program: ProgramRow,
+        before: JobSpec | None,
+        now: Instant | None,
+        in_use: Container[int] = (),
+    ) -> None:
         """Add a program's latest version, unless it is on record or known only from reports.
 
         Args:
             before: The version that it follows, with its secrets, if that is known.
+            in_use: The numbers of the versions that stay on record, however old they are.
         """
         order = program.order
         if (spec := order.spec or program.stopped_spec) is None:
@@ -106,7 +113,9 @@ class VersionHistory:
         public = without_secrets(spec)
         if versions and (versions[-1].number, versions[-1].spec) == (order.version, public):
             return
-        earlier = [each for each in versions if each.number < order.version][1 - VERSIONS_MAX :]
+        earlier = [each for each in versions if each.number < order.version]
+        latest = earlier[1 - VERSIONS_MAX :]
+        earlier = [each for each in earlier if each.number in in_use or each in latest]
         changes = describe_changes(before, spec) if before else []
         twins = [each.number for each in earlier if each.spec == public]
         if twins and not (changes and twins[-1] == order.version - 1):

@@ -13,6 +13,7 @@ from urllib.parse import quote, quote_plus
 from msgspec.structs import replace
 
 from meshd.base.resident_variables import SECRETS_VARIABLE
+from protocols.bounds import TEXT_MAX
 from protocols.jobspec import JobSpec
 from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, ResidentReport
 
@@ -22,6 +23,9 @@ MASK = "***"
 MASKED_VALUES_MAX = 128
 """Number of a program's latest secret values, present or replaced, that a node masks."""
 
+MASKED_CHARS_MAX = MASKED_VALUES_MAX * TEXT_MAX
+"""Total length of the masked values, beyond which a node forgets the oldest replaced ones."""
+
 SPELLINGS_CACHED_MAX = 1_024
 """Number of secret values whose quoted spellings are cached."""
 
@@ -30,6 +34,9 @@ FRAGMENT_CHARS = 4
 
 LINE_CHARS = 8
 """Minimum length of a line of a secret that is masked alone, since an error quotes one line."""
+
+PIECE_CHARS = 64
+"""Length of the pieces of a very long line that are masked alone, since a log may cut that line."""
 
 _CUT = re.compile(r"\]\n|\Z")
 """The places at which a text may have been cut: its end, and that of an error quoted in a log."""
@@ -44,6 +51,11 @@ def secrets_of(spec: JobSpec | None) -> dict[str, str]:
     """Return the values of a version's secrets by name."""
     env = (spec.env or {}) if spec else {}
     return {name: env[name] for name in secret_names(spec) if env.get(name)}
+
+
+def long_secrets(spec: JobSpec | None) -> list[str]:
+    """Return the names of the secrets that are too long for a node of release 0.10.0 to decode."""
+    return [name for name, value in secrets_of(spec).items() if len(value) > TEXT_MAX]
 
 
 def plain_variables(spec: JobSpec | None) -> dict[str, str]:
@@ -63,7 +75,10 @@ def without_secrets(spec: JobSpec) -> JobSpec:
 def remember(values: Iterable[str], *specs: JobSpec | None) -> tuple[str, ...]:
     """Add the secret values of some versions to those that are masked, and forget the oldest."""
     new = dict.fromkeys(value for spec in specs for value in secrets_of(spec).values())
-    return (*(value for value in values if value not in new), *new)[-MASKED_VALUES_MAX:]
+    old = [value for value in values if value not in new]
+    while old and sum(map(len, (*old, *new))) > MASKED_CHARS_MAX:
+        del old[0]
+    return (*old, *new)[-MASKED_VALUES_MAX:]
 
 
 def mask(text: str, values: Collection[str]) -> str:
@@ -127,8 +142,14 @@ def _patterns(values: Collection[str]) -> list[str]:
 @lru_cache(SPELLINGS_CACHED_MAX)
 def _spellings(value: str) -> tuple[str, ...]:
     """Return a value and its long lines, as they are and as common libraries quote them."""
-    lines = (line.strip() for line in value.splitlines())
-    parts = (value, *(line for line in lines if len(line) >= LINE_CHARS))
+    lines = [line.strip() for line in value.splitlines()]
+    pieces = (
+        line[max(0, end - PIECE_CHARS) : max(end, PIECE_CHARS)]
+        for line in lines
+        if len(line) > TEXT_MAX
+        for end in range(len(line), 0, -PIECE_CHARS)
+    )
+    parts = (value, *(line for line in lines if len(line) >= LINE_CHARS), *pieces)
     once = [spelling for part in parts for spelling in _quoted(part)]
     # A structured log quotes the message of an error, which has quoted the value.
     twice = (json.dumps(spelling)[1:-1] for spelling in once)
@@ -161,12 +182,7 @@ def _copies(text: str, values: Collection[str]) -> Iterator[tuple[int, int]]:
 
 
 def _cut_start(text: str, values: Collection[str]) -> list[tuple[int, int]]:
-    return [
-        (0, length)
-        for value in values
-        for each in _quoted(value)
-        if (length := _overlap(each, text))
-    ]
+    return [(0, length) for each in _patterns(values) if (length := _overlap(each, text))]
 
 
 def _overlap(left: str, right: str) -> int:

@@ -282,7 +282,9 @@ class Supervisor:
             self._unfinished = ""
             text = mask_cut_start(text, secrets)
         ready, unfinished = split_unfinished(self._unfinished + text, secrets)
-        self._unfinished = unfinished[-LOG_CHARS_MAX:]
+        if len(unfinished) > LOG_CHARS_MAX:
+            unfinished = mask_cut_start(unfinished[-LOG_CHARS_MAX:], secrets)
+        self._unfinished = unfinished
         self._append(mask(ready, secrets))
 
     def _append(self, text: str) -> None:

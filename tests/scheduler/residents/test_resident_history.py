@@ -34,6 +34,8 @@ def test_the_latest_versions_and_their_files_outlast_a_restart_but_not_a_removal
     fleet = running()
     for number in range(2, VERSIONS_MAX + 3):
         fleet.update(f"text {number}", canary="bc")
+        if number == 3:
+            fleet.wait(60)  # Until the nodes have proven a later version, the first is in use.
     fleet.reboot("a")
     holds = fleet.world.node("a").blobs.holds
     assert [each.number for each in versions(fleet)] == list(range(3, VERSIONS_MAX + 3))

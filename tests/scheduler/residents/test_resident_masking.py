@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import dataclasses
 import html
 import json
 import random
+import re
 import shlex
+import string
+import textwrap
 from itertools import pairwise
 from urllib.parse import urlencode
 
@@ -17,13 +21,16 @@ from meshd.core.residents import RemoveResident, StartResident, StopResident
 from meshd.scheduler.residents import secrets
 from meshd.scheduler.residents.history import MASKED_ROW
 from meshd.scheduler.residents.secrets import (
+    MASKED_CHARS_MAX,
     MASKED_VALUES_MAX,
     mask,
     mask_output,
     remember,
     split_unfinished,
 )
-from protocols.jobspec import JobSpec, ResidentSpec, ShardSpec
+from protocols.errors import MeshError
+from protocols.features import V11
+from protocols.jobspec import SECRET_CHARS_MAX, JobSpec, ResidentSpec, ShardSpec
 from protocols.resident import LOG_CHARS_MAX
 from sim.engine.modelled_residents import resident_command
 from tests.scheduler.residents.resident_fleet import Fleet, running
@@ -152,3 +159,40 @@ def test_a_secret_is_masked_however_a_library_quotes_it(quoted, odd: str) -> Non
     value = f"Harbour{odd}Lantern"
     masked = secrets.mask(quoted(value), [value])
     assert "Harbour" not in masked and "Lantern" not in masked
+
+
+def test_long_values_are_forgotten_sooner() -> None:
+    old = [str(number) * SECRET_CHARS_MAX for number in range(MASKED_CHARS_MAX // SECRET_CHARS_MAX)]
+    spec = JobSpec("fire", "command", (ShardSpec(),), env=secret(KEY))
+    assert remember(old, spec) == (*old[1:], KEY)
+
+
+def test_a_node_of_release_0_10_0_never_gets_a_secret_that_it_cannot_decode() -> None:
+    fleet = Fleet()
+    order_secret(fleet, "a" * 2_000, updates=False)
+    fleet.wait(12)
+    host = fleet.world.host("b")
+    features = tuple(name for name in host.config.features if name != V11)
+    host.config = dataclasses.replace(host.config, features=features)
+    fleet.lose_disk("b")
+    fleet.wait(120)
+    assert fleet.shown()["b"].state == "kind-not-allowed"
+    assert not fleet.world.node("b").residents.member.copies
+    with pytest.raises(MeshError, match=r"needs meshd 0\.11\.0 or later on b;"):
+        order_secret(fleet, "b" * 1_025, updates=True)
+    order_secret(fleet, "b" * 1_024, updates=True)
+
+
+@pytest.mark.parametrize("width", [64, 10_000])
+def test_no_part_of_a_secret_that_is_longer_than_the_log_is_shown(width: int) -> None:
+    rng = random.Random(1)
+    value = "\n".join(textwrap.wrap("".join(rng.choices(string.ascii_letters, k=9_984)), width))
+    fleet = Fleet()
+    order_secret(fleet, value, updates=False)
+    fleet.wait(12)
+    for size in (3_001, 4_099, 20_000):
+        for begin in range(0, len(value), size):
+            write(fleet, value[begin : begin + size])
+            assert not re.search("[A-Za-z]", fleet.row("b").log.rpartition("]\n")[2])
+        write(fleet, "\n")
+        assert not re.search("[A-Za-z]", fleet.row("b").log.rpartition("]\n")[2])

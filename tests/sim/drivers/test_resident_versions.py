@@ -1,11 +1,15 @@
 """Variables, secrets, the history and reverts of resident programs, as a client sees them."""
 
+import hashlib
 from pathlib import Path
 
 import pytest
 
 from meshd.cli.resident_report import print_history, print_summary
+from meshd.client import Job, Placement
+from meshd.scheduler.residents.history import VERSIONS_MAX
 from protocols.errors import MeshError
+from protocols.jobspec import SECRET_CHARS_MAX
 from sim import Simulation
 from tests.cli.openapi_responses import check
 
@@ -127,7 +131,8 @@ def test_requests_that_cannot_be_followed_order_nothing(mesh):
             refusal(ground.start_resident, "x", "fire:watch", on="s-1", files="fire.py", **options)
             == "secret-missing"
         )
-    for secrets in ({"A": KEY * 50}, {"A": KEY + "\0"}, {"A B": KEY}, {"MESHD_SECRETS": KEY}):
+    too_long = KEY.ljust(SECRET_CHARS_MAX + 1)
+    for secrets in ({"A": too_long}, {"A": KEY + "\0"}, {"A B": KEY}, {"MESHD_SECRETS": KEY}):
         assert refusal(update, "fire", secrets=secrets) == "bad-job"
     for env in ({"LIMT": None}, {"MESHD_SECRETS": ""}, {"LIMIT": [1]}):
         assert refusal(update, "fire", env=env) == "usage"
@@ -149,3 +154,49 @@ def test_an_origin_that_has_lost_its_disk_asks_for_the_whole_program(mesh):
     whole = {"files": ["fire.py"], "secrets": {"API_KEY": None}}
     assert refusal(ground.update_resident, "fire", "fire:watch", **whole) == "secret-missing"
     assert [each["log"] for each in ground.resident_logs("fire")] == ["logging in with ***\n"] * 2
+
+
+def test_the_version_that_runs_outlasts_any_number_of_updates(mesh):
+    ground = mesh.client("ground")
+    for number in range(VERSIONS_MAX + 1):
+        ground.update_resident("fire", env={"LIMIT": f"untried-{number}"})
+    assert [each["version"] for each in ground.resident_history("fire")][:2] == [1, 3]
+    ground.revert_resident("fire", 1)
+    mesh.run_for(60)
+    assert ground.resident("fire")["status"] == "running"
+
+
+def test_a_key_with_its_chain_arrives_whole_and_is_masked(mesh):
+    ground = mesh.client("ground")
+    lines = [hashlib.sha256(bytes([number])).hexdigest() for number in range(200)]
+    chain = "\n".join(["-----BEGIN EXAMPLE KEY-----", *lines, "-----END EXAMPLE KEY-----\n"])
+    ground.update_resident("fire", secrets={"API_KEY": chain}, canary="s-*")
+    mesh.run_for(20)
+    assert settings(mesh) == [f"3 red {chain}"] * 2
+    log = ground.resident_logs("fire")[0]["log"]
+    assert set(log.replace("logging in with", "").split()) == {"***"}
+    assert refusal(ground.update_resident, "fire", env={"BAND": chain}) == "bad-job"
+    spec = {"name": "x", "kind": "command", "shards": [{"command": ["true"]}], "env": {"A": chain}}
+    with pytest.raises(MeshError, match="A takes at most 1,024 characters"):
+        ground._client.post("/v1/jobs", spec=spec)
+
+
+def test_a_job_takes_patterns_of_nodes(mesh, monkeypatch):
+    ground = mesh.client("ground")
+
+    def submit(*nodes):
+        return ground.submit(
+            Job(
+                command=["printenv", "MESHD_WORKER_NODE"],
+                shards=2,
+                placement=Placement(nodes=nodes),
+            )
+        )
+
+    job = submit("*-2", "s-2")
+    ground.wait(job)
+    assert set(ground.result(job)) == {b"s-2\n"}
+    assert refusal(submit, "s-1", "x*") == "unknown-node"
+    monkeypatch.setattr("meshd.daemon.handlers.job_admission.NAMED_NODES_MAX", 1)
+    with pytest.raises(MeshError, match=r"2 nodes match s-\*, but"):
+        submit("s-*")
