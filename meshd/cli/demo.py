@@ -6,6 +6,7 @@ The demos themselves are in `meshd/demo`. This module prints and checks their re
 from __future__ import annotations
 
 import io
+import shlex
 import sys
 import tempfile
 import time
@@ -251,11 +252,11 @@ def _print_next_steps(show: Demo, city: str) -> None:
     print_status(
         "",
         "The mesh is running; Ctrl-C ends it. In another terminal:",
-        f"  export MESHD_HOME={show.folder / 'London'}",
+        f"  export MESHD_HOME={shlex.quote(str(show.folder / 'London'))}",
         "  meshd dashboard",
         "  meshd status",
-        f"  meshd ping {city}",
-        f"  meshd route London {city}",
+        f"  meshd ping {shlex.quote(city)}",
+        f"  meshd route London {shlex.quote(city)}",
         "  meshd nodes",
         "  meshd job run --shards 8 -- echo hello"
         if show.allow_command

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import shlex
 import sys
 import time
 from base64 import b64decode
@@ -136,18 +137,20 @@ def _check_daemon(status: dict[str, Any], operator: str, card: Path) -> None:
     """Refuse a daemon that would not link with a node that this operator has certified."""
     trust = status["trust"]
     own = trust["certificate"]
+    quoted = shlex.quote(str(card))
     if trust["open"] and own is None:
         message = f"{status['name']} has no operator yet; meshd doctor says how to give it one"
         raise MeshError("no-certificate", message)
     if own is None or own["operator"] != operator:
-        how = f"meshd operator sign {status['id']} --out {status['home']}/node.cert"
+        path = shlex.quote(f"{status['home']}/node.cert")
+        how = f"meshd operator sign {status['id']} --out {path}"
         message = (
             f"the new node would refuse {status['name']}, which this operator has not certified"
         )
-        advice = f"run `{how}`, `meshd config set trust {card}` and `meshd restart`"
+        advice = f"run `{how}`, `meshd config set trust {quoted}` and `meshd restart`"
         raise MeshError("no-certificate", f"{message}; {advice}")
     if not trust["open"] and operator not in (each["id"] for each in trust["operators"]):
-        message = f"{status['name']} does not trust this operator; start it with --trust {card}"
+        message = f"{status['name']} does not trust this operator; start it with --trust {quoted}"
         raise MeshError("not-trusted", message)
 
 

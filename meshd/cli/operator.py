@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import os
+import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -150,7 +151,7 @@ def init(
     print_fields(
         [("operator", authority.id), ("name", authority.book.name), ("key", f"in {folder}")]
     )
-    print_status(f"let a daemon trust it: meshd up --trust {card}")
+    print_status(f"let a daemon trust it: meshd up --trust {shlex.quote(str(card))}")
 
 
 def sign(
@@ -198,7 +199,8 @@ def sign(
         return
     print_fields([(name, value or "none") for name, value in facts.items()])
     print_status(
-        f"on the node: meshd up --certificate {path}, or copy the file to node.cert in its home"
+        f"on the node: meshd up --certificate {shlex.quote(str(path))}, "
+        "or copy the file to node.cert in its home"
     )
 
 

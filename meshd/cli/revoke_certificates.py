@@ -6,6 +6,7 @@ and revocations the mesh has, and merges them with those of the folder.
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -101,7 +102,7 @@ def _dependent_services(client: Client, signed: SignedRevocations) -> list[str]:
 def _describe_end(service: str) -> str:
     """Say that a revocation ends a service, and how to resume it."""
     name, _, tag = service.partition("@")
-    save = f"`meshd service state {service} -o saved`"
+    save = f"`meshd service state {shlex.quote(service)} -o saved`"
     if not tag:
         save += " on the revoked node, which has the only copy"
     return (

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import shlex
 import tokenize
 from dataclasses import dataclass
 from pathlib import Path
@@ -111,7 +112,8 @@ def _read_script(script: Path) -> bytes:
     if len(source) > SCRIPT_BYTES_MAX:
         raise InputError("bad-script", f"{script} exceeds the limit of {SCRIPT_BYTES_MAX:,} bytes")
     if script.suffix in (".toml", ".json"):
-        raise InputError("usage", f"{script} is not a script; try: meshd job submit {script}")
+        advice = f"try: meshd job submit {shlex.quote(str(script))}"
+        raise InputError("usage", f"{script} is not a script; {advice}")
     return source
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -94,7 +95,8 @@ def terminals(
         raise MeshError("starlink-api", "the account has no terminal with a service address")
     if path:
         write_file(path, [_table(rows)])
-        print_status(f"Wrote {format_count(len(rows), 'station')}. Use: --stations {out}")
+        option = f"--stations {shlex.quote(str(out))}"
+        print_status(f"Wrote {format_count(len(rows), 'station')}. Use: {option}")
     if json:
         left_out = [{"terminal_id": key, "reason": why} for key, why in unplaced.items()]
         print_json({"stations": [row._asdict() for row in rows], "left_out": left_out})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Collection, Sequence
 
 from meshd.host.adapters.terminal import print_warning
@@ -39,7 +40,8 @@ def check_stray_options(command: str, words: Sequence[str], with_value: Collecti
 
 
 def _check_option(word: str, program: str, *, is_script: bool) -> None:
-    line = f"meshd run {program} --" if is_script else f"meshd job run -- {program}"
+    quoted = shlex.quote(program)
+    line = f"meshd run {quoted} --" if is_script else f"meshd job run -- {quoted}"
     advice = f"to pass it to {program}, write: {line} ..."
     if word.startswith(("-id" if is_script else "-i", "-d", "--detach", "--timeout")):
         message = f"{word} after the program's name is ambiguous; for meshd, put it before the name"

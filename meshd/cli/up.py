@@ -6,6 +6,7 @@ The daemon's settings (`meshd/host/config.py`) can be given as flags of `meshd u
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from inspect import Parameter, Signature, signature
@@ -384,7 +385,7 @@ def _print_started(facts: Mapping[str, Any], json: bool, home: Path | None) -> N
         if facts["addresses"]:
             print_status(f"connect with: meshd connect {facts['addresses'][0]}")
         if home is not None:
-            print_status(f"show its state: meshd status --home {facts['home']}")
+            print_status(f"show its state: meshd status --home {shlex.quote(facts['home'])}")
     if facts["open"]:
         print_warning(NO_OPERATOR_WARNING)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import trio
@@ -78,7 +79,7 @@ def check_policy(
     if policy.open:
         return
     how = f"ask an operator to run: meshd operator sign {me}" + (
-        f" --site {site!r}" if site else ""
+        f" --site {shlex.quote(site)}" if site else ""
     )
     if abs(now - MissionClock().now()) > _CLOCK_OFFSET_NS:
         how += f" --at {format_time(now)}"

@@ -7,6 +7,7 @@ This module loads NumPy and the compiled kernels, so import it only when a comma
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
@@ -167,7 +168,8 @@ def _check_ends(places: Sequence[str]) -> None:
     """Raise InputError "usage" if an endpoint of a query is a file with several stations."""
     for place in places:
         if (count := len(list(expand_station_files([place])))) > 1:
-            message = f"{place} has {count} stations: name one, and add --stations {place}"
+            option = f"--stations {shlex.quote(place)}"
+            message = f"{place} has {count} stations: name one, and add {option}"
             raise InputError("usage", message)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable
 from dataclasses import asdict
@@ -237,7 +238,7 @@ def shrink(scenario: FailingScenario = None, seed: FailingSeed = 1, out: ShrunkF
         raise
     result = run_scenario(smallest, seed, folder)
     print_line(f"after {shrinker.tries} tries: {result.details}")
-    print_line(f"meshsim run {path} --seed {seed}")
+    print_line(f"meshsim run {shlex.quote(str(path))} --seed {seed}")
 
 
 def _reporter(line: ProgressLine, seeds: int) -> Callable[[CampaignResult], None]:

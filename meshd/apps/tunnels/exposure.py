@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+import shlex
 from collections.abc import Iterable
 from typing import Literal, TypeAlias
 
@@ -169,7 +170,8 @@ def _subtract(rule: Exposure, removal: Exposure) -> list[Exposure]:
     if removal.nodes and not rule.nodes:
         message = (
             f"{rule} is exposed to every node, so single nodes cannot be removed; "
-            f"name those that keep access with: meshd tunnel expose {rule} --to NODE,NODE"
+            "name those that keep access with: "
+            f"meshd tunnel expose {shlex.quote(str(rule))} --to NODE,NODE"
         )
         raise InputError("exposed-to-all", message)
     first = max(rule.first_port, removal.first_port)

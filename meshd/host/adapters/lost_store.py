@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import shlex
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -46,7 +47,8 @@ RESTORE_ADVICE = (
 def check_not_backup(home: Path) -> None:
     """Raise "bad-home" if a folder that is to be used as a home is a backup."""
     if os.access(home / BACKUP_MANIFEST, os.F_OK):
-        message = f"{home} is a backup, not a home; run: meshd restore {home} --home NEW_FOLDER"
+        command = f"meshd restore {shlex.quote(str(home))} --home NEW_FOLDER"
+        message = f"{home} is a backup, not a home; run: {command}"
         raise MeshError("bad-home", message)
 
 

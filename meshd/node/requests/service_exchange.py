@@ -7,6 +7,7 @@ only committed state can decide it, and without that its outcome is unknown.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 
 from msgspec.structs import replace
@@ -155,7 +156,7 @@ class ServiceExchange:
             window = REQUEST_IDS_MAX if call.is_anonymous else status.ids_max or REQUEST_IDS_MAX
             advice += f" with the id {call.request}, before {window:,} others are processed"
         elif call.verb == "update":
-            advice = f"check its version with: meshd service show {address}"
+            advice = f"check its version with: meshd service show {shlex.quote(address)}"
         return ServiceReply(
             call.number,
             "outcome-unknown",

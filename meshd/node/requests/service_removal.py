@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from meshd.core.service_calls import CallService, ServiceCalled, ServiceReported
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.procedure import Procedure, WaitUntil
@@ -19,7 +21,8 @@ def check_removal(context: RequestContext, search: ServiceSearch, status: Servic
     own = (each for _, each in search.found() if context.caller.sees(each.user))
     stopped = [each.group for each in own if each.is_stopped]
     if not status.is_stopped:
-        message = f"{name} has not stopped; stop it with: meshd service stop {search.service}"
+        command = f"meshd service stop {shlex.quote(search.service)}"
+        message = f"{name} has not stopped; stop it with: {command}"
         others = f"; to remove an earlier one, name it: {' or '.join(stopped)}" if stopped else ""
         raise MeshError("still-running", message + others)
     if len(stopped) > 1:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+
 from meshd.core import (
     Effect,
     Event,
@@ -56,8 +58,9 @@ class Residents:
             return min(named, key=lambda view: view.is_removed)
         known = ", ".join(sorted({view.name for view in views})) or "none"
         message = f"this daemon has no resident program {name!r}; its resident programs: {known}"
-        advice = f"ask the node that started it or, if that is lost, use: meshd resident run {name}"
-        raise NotFound("unknown-resident", f"{message}; {advice} --take-over")
+        command = f"meshd resident run {shlex.quote(name)} --take-over"
+        advice = f"ask the node that started it or, if that is lost, use: {command}"
+        raise NotFound("unknown-resident", f"{message}; {advice}")
 
     def next_deadline(self) -> Instant | None:
         if not (self.origin.rollouts or self.member.copies):
