@@ -255,8 +255,8 @@ def _print_next_steps(show: Demo, city: str) -> None:
         f"  export MESHD_HOME={shlex.quote(str(show.folder / 'London'))}",
         "  meshd dashboard",
         "  meshd status",
-        f"  meshd ping {shlex.quote(city)}",
-        f"  meshd route London {shlex.quote(city)}",
+        f"  meshd ping {city}",
+        f"  meshd route London {city}",
         "  meshd nodes",
         "  meshd job run --shards 8 -- echo hello"
         if show.allow_command

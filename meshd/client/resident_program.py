@@ -86,11 +86,7 @@ def build_resident(
     settings = _settings(given)
     if given.get("image"):
         client.machine.require_installation("image")
-    if exclude := as_names(given.get("exclude", ())):
-        names = [str(each) for each in as_paths(given.get("files", ()))]
-        folder = Path(given.get("folder") or Path.cwd())
-        given["files"] = project_files(folder, names, exclude, warn, sends_hidden=True)
-    parsed = _parse(name, program, given)
+    parsed = _parse(name, program, _without_excluded(given, warn))
     entries, faults = collect_files(parsed.folder, parsed.job.file_names)
     if faults:
         raise InputError("unreadable-file", f"the program's files have just changed: {faults[0]}")
@@ -172,6 +168,15 @@ def _with_library(program: Program, library: str, env: Mapping[str, Any]) -> dic
     if env.get(LIBRARY_VARIABLE, library) != library:
         raise InputError("usage", f"'library' contradicts the variable {LIBRARY_VARIABLE}")
     return {**env, LIBRARY_VARIABLE: library}
+
+
+def _without_excluded(options: dict[str, Any], warn: Callable[[str], None]) -> dict[str, Any]:
+    """Return the options with only those `files` that `exclude` leaves."""
+    if not (exclude := as_names(options.get("exclude", ()))):
+        return options
+    names = [str(each) for each in as_paths(options.get("files", ()))]
+    folder = Path(options.get("folder") or Path.cwd())
+    return options | {"files": project_files(folder, names, exclude, warn, sends_hidden=True)}
 
 
 def _settings(options: Mapping[str, Any]) -> dict[str, Any]:
