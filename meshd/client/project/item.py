@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
 from meshd.client.connection import Client
@@ -60,3 +61,9 @@ class Planning:
     warn: Callable[[str], None]
     wait_s: float
     """Seconds for which the update of a service may wait for its trial turn."""
+
+    @property
+    def project_option(self) -> list[str]:
+        """The words with which an advised command finds the project from the current folder."""
+        folder = self.file.folder
+        return [] if folder.resolve() == Path.cwd() else ["--project", str(folder)]

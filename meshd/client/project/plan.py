@@ -139,7 +139,7 @@ class ProjectPlan:
         if present and present["project"] not in ("", self.name):
             message = f"it belongs to the project {present['project']}; rename yours, or take it"
             verb = "run" if (item.kind, present["status"]) == ("service", "stopped") else "update"
-            item.needs(message, verb, item.name)
+            item.needs(message, verb, item.name, *self.planning.project_option)
         else:
             module.plan(self.planning, item, present)
         return item

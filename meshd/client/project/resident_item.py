@@ -23,12 +23,13 @@ _WAITING = (
 def plan(planning: Planning, item: ItemPlan, present: Record | None) -> None:
     """Compare a program's table with its `ResidentSummary`, if the daemon has one."""
     name = item.name
+    option = planning.project_option
     request = ResidentRequest(planning.client, name, None, [], None, {}, planning.warn)
     body = request.start_request(planning.file.folder)
     request = replace(request, warn=lambda _: None)  # The answers have the daemon's warnings.
     path = "/v1/residents"
     if present and (not present["started_here"] or present["status"] == "taken-over"):
-        return item.needs("another node commands it", "run", name, "--take-over")
+        return item.needs("another node commands it", "run", name, "--take-over", *option)
     if present:
         path = resident_path(name, "/update")
         body = {"spec": body["spec"], "nodes": body["nodes"], "replace_nodes": True}
@@ -37,14 +38,14 @@ def plan(planning: Planning, item: ItemPlan, present: Record | None) -> None:
     except MeshError as error:
         if not present or error.code != "unknown-resident":  # No node is left for an update.
             raise
-        return _note_nodes(item, present, request.nodes)
+        return _note_nodes(item, present, present, request.nodes, option)
     if version := planned["rejected_version"]:
         message = f"a node has rolled this back as version {version}; correct it, or try it again"
-        item.needs(message, "update", name)
+        item.needs(message, "update", name, *option)
     else:
         item.propose(planned, partial(request.order, path, body, False), is_new=not present)
     if present:
-        _note_nodes(item, planned, request.nodes, before=present)
+        _note_nodes(item, present, planned, request.nodes, option)
 
 
 def listing(client: Client) -> dict[str, Record]:
@@ -61,10 +62,12 @@ def stop(client: Client, name: str) -> Record:
     return dict(client.post(resident_path(name, "/stop")))
 
 
-def _note_nodes(item: ItemPlan, after: Record, on: list[str], before: Record | None = None) -> None:
-    """Note the nodes of a table on which an update would not start the program."""
+def _note_nodes(
+    item: ItemPlan, before: Record, after: Record, on: list[str], project_option: list[str]
+) -> None:
+    """Note the nodes of `on` that lack the program, given its summaries around an update."""
     name = item.name
-    states = {node["node"]: node["state"] for node in (before or after)["nodes"]}
+    states = {node["node"]: node["state"] for node in before["nodes"]}
     for node in after["nodes"]:
         where = node["node_name"]
         state = states.get(node["node"])
@@ -74,7 +77,7 @@ def _note_nodes(item: ItemPlan, after: Record, on: list[str], before: Record | N
             item.needs(f"{where} was taken out", "update", name, "--on", where)
         elif state == ResidentState.TAKEN_OVER:
             message = f"another node has taken it over on {where}"
-            item.needs(message, "run", name, "--take-over", "--on", where)
+            item.needs(message, "run", name, "--take-over", "--on", where, *project_option)
         elif state == ResidentState.STOPPED_LOCALLY:
             message = f"it was stopped on board of {where}; remove that copy there, and apply again"
             item.needs(message, "rm", name, "--here")

@@ -78,7 +78,8 @@ def states(client) -> dict[str, tuple[str, int]]:
 
 
 @pytest.fixture
-def mesh():
+def mesh(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
     with Simulation(CABLES, allow_commands=True) as mesh:
         mesh.run_for("10s")
         yield mesh
