@@ -14,11 +14,15 @@ import typer
 from meshd.cli.job_options import with_option_groups
 from meshd.cli.model import rollback_text
 from meshd.cli.output import Home, Json, format_bytes, print_fields
+from meshd.cli.project_tables import ProjectFolder, describe
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, served_path
-from meshd.client.models import build_model, check_model, order_model
+from meshd.client.models import check_model, order_model
 from meshd.client.options.completion import complete_model
 from meshd.client.options.model import ModelOptions
+from meshd.client.project.described import DescribedWork
+from meshd.client.project.file import has_table, lacking_table
+from meshd.client.project.model_item import packaged
 from meshd.host.adapters.terminal import (
     ProgressLine,
     print_json,
@@ -26,7 +30,7 @@ from meshd.host.adapters.terminal import (
     print_status,
     print_warning,
 )
-from protocols.errors import MeshError
+from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
     from meshd.apps.serving.models.package import ModelPackage
@@ -43,6 +47,12 @@ Model = Annotated[
         metavar="MODEL",
         help="Model to serve: an .onnx file, or a language or embedding model as a folder or a "
         "Hugging Face name (OWNER/MODEL).",
+    ),
+]
+NewModel = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[MODEL]", help="New model, as for `serve`. Default: that of its table."
     ),
 ]
 Name = Annotated[
@@ -77,9 +87,11 @@ def _default_name(model: str) -> str:
 
 @with_option_groups
 def serve(
+    context: typer.Context,
     model: Model,
     options: ModelOptions,
     name: Name = "",
+    project: ProjectFolder = None,
     wait: Wait = True,
     home: Home = None,
     json: Json = False,
@@ -90,20 +102,30 @@ def serve(
     served until `meshd model stop NAME`. Send requests with `meshd model infer`. Language models
     and embedding models also have an OpenAI-compatible API at the base_url that is printed.
 
+    MODEL may also be the NAME of a table tool.meshd.model.NAME in pyproject.toml. Its keys are
+    `program`, which names the model, and the long options below, which override them.
+
     Example: meshd model serve digits.onnx --region London
     """
     client = Client(home)
-    name = name or _default_name(model)
-    check_model(client, name, options, Path())
-    answer = _order(client, name, model, options, "", is_update=False, dry_run=False)
+    if name or not (project or has_table(Path(), "model", model)):
+        typed = DescribedWork(name or _default_name(model), [model], options)
+    else:
+        typed = DescribedWork(model, [], options)
+    work = describe(context, "model", typed, project)
+    with work.naming_keys():
+        check_model(client, work.name, work.options, work.folder)
+    answer = _order(client, work, work.project, is_update=False, dry_run=False)
     _report(client, _wait_or_stop(client, answer) if wait else answer, json)
 
 
 @with_option_groups
 def update(
+    context: typer.Context,
     name: ServedName,
-    model: Model,
     options: ModelOptions,
+    model: NewModel = None,
+    project: ProjectFolder = None,
     dry_run: DryRun = False,
     retry: Retry = False,
     wait: Wait = True,
@@ -114,13 +136,18 @@ def update(
 
     The new version is loaded beside the old one, and takes over when it is ready. If it does not
     load, the old one goes on. Give all options again: one that is left out gets its default.
+    Without a model, the table in pyproject.toml describes the version, as for `serve`.
 
     Example: meshd model update digits digits.onnx --region London --replicas 2
     """
     client = Client(home)
     old = client.get(served_path(name))
     how = {"is_update": True, "dry_run": dry_run, "retry": retry}
-    answer = _order(client, old["name"], model, options, old.get("project", ""), **how)
+    typed = DescribedWork(old["name"], [model] if model else [], options)
+    work = describe(context, "model", typed, project)
+    if not (work.program or work.table):
+        raise InputError("usage", f"name the new model; {lacking_table('model', work.name)}")
+    answer = _order(client, work, work.project or old.get("project", ""), **how)
     changes = answer["changes"]
     if not json:
         print_line(*changes or ["nothing changes"])
@@ -137,11 +164,11 @@ def update(
 
 
 def _order(
-    client: Client, name: str, model: str, options: ModelOptions, project: str, **how: bool
+    client: Client, work: DescribedWork[ModelOptions], project: str, **how: bool
 ) -> dict[str, Any]:
     """Package a model and order it, with progress and warnings on the terminal."""
-    with build_model(client, name, model, options, Path(), project, print_warning) as built:
-        print_package(model, built.package)
+    with work.naming_keys(), packaged(client, work, project, print_warning) as built:
+        print_package(work.program[0], built.package)
         with TransferProgress() as progress:
             answer = order_model(client, built, **how, progress=progress.advance)
     for warning in answer.get("warnings", ()):

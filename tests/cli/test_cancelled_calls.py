@@ -65,6 +65,7 @@ def test_a_cancelled_call_ends(
     name: str, backend: str, server: socket.socket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "pyproject.toml").write_text('[tool.meshd.service.x]\nprogram = ["true"]')
     method = getattr(client_of(server), name)
     arguments = [
         (ARGUMENTS | {"folder": tmp_path}).get(key, "x")

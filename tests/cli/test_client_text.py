@@ -68,7 +68,7 @@ def text_parameters() -> Iterator[tuple[str, str, str]]:
             types = OPTIONS[method] if is_options else {each.name: each.annotation}
             for name, kind in types.items():
                 is_text = re.search(r"\b(str|Program)\b", str(kind))
-                if is_text and name not in ("files", "folder", "image", "out", "warn"):
+                if is_text and name not in ("files", "folder", "image", "out", "report", "warn"):
                     yield method, name, str(kind)
 
 

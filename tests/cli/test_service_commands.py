@@ -10,7 +10,7 @@ import typer
 from typer.testing import CliRunner
 
 from meshd.base.python_version import python_version
-from meshd.cli import job, service_run, services
+from meshd.cli import service_run, services
 from meshd.client import Mesh, requirements
 from meshd.client.connection import Client
 from meshd.host.jobfiles.service_settings import dropped
@@ -84,11 +84,13 @@ def test_a_bad_option_is_named(specs, options):
 
 @pytest.mark.parametrize("command", [service_run.run, service_run.update])
 def test_a_python_program_is_sent_with_its_requirements(specs, monkeypatch, command):
-    def add(client: Client, built: Any, packages: list[str], warn: Any) -> None:
+    def add(client: Client, built: Any, packages: list[str], **_: Any) -> None:
         built.spec["environments"] = {built.spec["python"]: packages}
 
     monkeypatch.setattr(requirements, "add_requirements", add)
-    monkeypatch.setattr(job, "print_warning", pytest.fail)  # Nodes need no `python` of their own.
+    monkeypatch.setattr(
+        service_run, "print_warning", pytest.fail
+    )  # Nodes need no `python` of their own.
     invoke(command, "s --with numpy --with pydantic -- python -V")
     assert specs[-1]["environments"] == {python_version(): ["numpy", "pydantic"]}
 

@@ -102,6 +102,8 @@ def fault_of(step: Step, code: int, printed: str) -> str | None:
     errors = ERROR.findall(step.shown)
     if ERROR.findall(printed) != errors or "Traceback" in QUOTED_TRACEBACK.sub("", printed):
         return "unexpected error, or none"
+    if step.typed.startswith("meshd diff"):
+        return None if code == ("would be" in step.shown) else f"exit code {code}"
     if bool(code) != any(not is_warning for is_warning, _ in errors):
         return f"exit code {code}"
     if step.shown and not printed:

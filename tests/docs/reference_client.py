@@ -42,6 +42,7 @@ SECTIONS = {
         "residents resident resident_logs stop_resident "
         "remove_resident exec_resident heartbeat",
     ),
+    "Projects": ("projects.md", "diff apply"),
     "Python calls": ("python.md#arguments-of-an-executor", "executor"),
     "Served models": ("../guide/models.md", "infer frame_channel"),
 }

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -45,9 +46,9 @@ class ProjectCalls:
             MeshError: Any error with which the daemon would refuse a change. The message has a
                 line for each item that fails.
         """
-        plan = self._plan(project, prune, 0, warn)
-        for item in plan.items:
-            plan.warn_of(item)
+        with self._plan(project, prune, 0, warn) as plan:
+            for item in plan.items:
+                plan.warn_of(item)
         return plan.to_record()
 
     def apply(
@@ -81,13 +82,14 @@ class ProjectCalls:
             for each in item["attention"]:
                 warn(f"{item['kind']} {item['name']}: {each['message']}: {each['command']}")
 
-        plan = self._plan(project, prune, wait_s, warn)
-        plan.apply(report or warn_of_attention)
+        with self._plan(project, prune, wait_s, warn) as plan:
+            plan.apply(report or warn_of_attention)
         return plan.to_record()
 
+    @contextmanager
     def _plan(
         self, project: StrPath, prune: bool, wait_s: float, warn: Callable[[str], None]
-    ) -> ProjectPlan:
+    ) -> Iterator[ProjectPlan]:
         from meshd.client.project.item import Planning
         from meshd.client.project.plan import ProjectPlan
 
@@ -99,4 +101,6 @@ class ProjectCalls:
                 warn(warning)
 
         file = ProjectFile.from_folder(Path(project))
-        return ProjectPlan.from_mesh(Planning(self._client, file, warn_once, wait_s), prune=prune)
+        with ExitStack() as files:
+            planning = Planning(self._client, file, warn_once, wait_s, files)
+            yield ProjectPlan.from_mesh(planning, prune=prune)

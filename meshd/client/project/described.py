@@ -16,6 +16,7 @@ import msgspec
 from msgspec import UNSET, Meta
 
 from meshd.client.options.groups import Group, GroupOption, assemble, options_of
+from meshd.client.options.model import ModelOptions
 from meshd.client.options.service import ServiceOptions
 from meshd.client.options.standing import StandingOptions
 from meshd.client.project.file import (
@@ -31,7 +32,11 @@ from meshd.client.project.files import project_files
 from meshd.client.project.metadata import project_name
 from protocols.errors import InputError, MeshError
 
-GROUPS: dict[WorkKind, Any] = {"service": ServiceOptions, "standing": StandingOptions}
+GROUPS: dict[WorkKind, Any] = {
+    "service": ServiceOptions,
+    "model": ModelOptions,
+    "standing": StandingOptions,
+}
 """The group of options that describes each kind of work."""
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
@@ -61,6 +62,8 @@ class Planning:
     warn: Callable[[str], None]
     wait_s: float
     """Seconds for which the update of a service may wait for its trial turn."""
+    files: ExitStack
+    """Keeps the files of packaged models until all orders are given."""
 
     @property
     def project_option(self) -> list[str]:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Protocol
 
 from meshd.client.connection import Client
-from meshd.client.project import resident_item, service_item, standing_item
+from meshd.client.project import model_item, resident_item, service_item, standing_item
 from meshd.client.project.file import WorkKind
 from meshd.client.project.item import ItemPlan, Planning, Record
 from meshd.client.project.metadata import project_name
@@ -37,6 +37,7 @@ class ItemModule(Protocol):
 
 _MODULES: dict[WorkKind, ItemModule] = {
     "service": service_item,
+    "model": model_item,
     "standing": standing_item,
     "resident": resident_item,
 }
@@ -127,11 +128,14 @@ class ProjectPlan:
     def _listing(self, kind: WorkKind, *, is_needed: bool) -> dict[str, Record]:
         """List the items of a kind. A token need not cover a kind that the project does not use."""
         try:
-            return _MODULES[kind].listing(self.planning.client)
+            listing = _MODULES[kind].listing(self.planning.client)
         except MeshError as error:
             if is_needed or error.code != "capability-refused":
                 raise
             return {}
+        if any("project" not in record for record in listing.values()):
+            raise MeshError("bad-request", "the daemon's release knows no projects; upgrade it")
+        return listing
 
     def _compare(self, item: ItemPlan, present: Record | None) -> ItemPlan:
         module = _MODULES[item.kind]

@@ -39,7 +39,7 @@ def plan(planning: Planning, item: ItemPlan, present: Record | None) -> None:
         if not present or error.code != "unknown-resident":  # No node is left for an update.
             raise
         return _note_nodes(item, present, present, request.nodes, option)
-    if version := planned["rejected_version"]:
+    if version := planned.get("rejected_version"):
         message = f"a node has rolled this back as version {version}; correct it, or try it again"
         item.needs(message, "update", name, *option)
     else:

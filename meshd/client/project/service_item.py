@@ -99,7 +99,8 @@ class ServiceRequest:
 
     def guardians_fault(self, present: Record) -> str:
         """Return how the wanted number of guardians differs from a running service's, or ""."""
-        if self.work.options.guardians in (None, count := present["guardians_wanted"]):
+        wanted = self.work.options.guardians
+        if wanted is None or wanted == (count := present["guardians_wanted"]):
             return ""
         return f"its number of guardians is {count}, which cannot change while it runs"
 

@@ -100,7 +100,7 @@ async def standing_job_that_publishes(mesh):
     return await stand(mesh, publish="out")
 
 
-@row("job-exists", "give it a new program with --replace")
+@row("job-exists", "give it a new program with `meshd standing update`")
 async def standing_job_that_exists(mesh):
     done(await stand(mesh))
     return await stand(mesh)
@@ -136,7 +136,7 @@ async def replacement_for_earlier_files(mesh):
     return await stand(mesh, existing=True, replace=True)
 
 
-@row("bad-job", "it has been stopped")
+@row("bad-job", "it is still stopping")
 async def replacement_of_a_stopped_standing_job(mesh):
     done(await stand(mesh))
     done(await stop_standing(mesh))

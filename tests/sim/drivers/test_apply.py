@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
 
+import meshd.examples
 from protocols.errors import InputError, MeshError
 from sim import Simulation
 
@@ -21,6 +23,7 @@ CABLES = {
     "cables": [{"between": ["g", "a"]}, {"between": ["g", "b"]}, {"between": ["a", "b"]}],
     "duration": "2h",
 }
+DIGITS = Path(meshd.examples.__file__).parent / "digits" / "digits.onnx"
 HEAD = '[project]\nname = "harbour"\nversion = "1.0"\n'
 TABLES = {
     "resident": """
@@ -41,6 +44,11 @@ program = ["sh", "total.sh"]
 file = "total.sh"
 interval = "never"
 """,
+    "model": """
+[tool.meshd.model.digits]
+program = "digits.onnx"
+on = ["{on}"]
+""",
 }
 WATCH = "import time\n\ndef main(client):\n    time.sleep(1e6)\n"
 TOTAL = "read sum; for each; do sum=$((sum + each)); done; echo $((sum))\n"
@@ -51,6 +59,7 @@ def write(folder: Path, on: str, *kinds: str) -> Path:
     tables = "".join(TABLES[kind] for kind in kinds or TABLES)
     (folder / "pyproject.toml").write_text(HEAD + tables.replace("{on}", on))
     (folder / "watch.py").write_text(WATCH)
+    shutil.copy(DIGITS, folder)
     (folder / "total.sh").write_text(TOTAL)
     return folder
 
@@ -87,7 +96,7 @@ def mesh(monkeypatch, tmp_path):
 
 def test_a_project_is_edited_in_a_gap_survives_a_crash_and_is_reverted(tmp_path):
     project = write(tmp_path, "s-1-1")
-    everything = {"total", "sizes", "watch"}
+    everything = {"total", "digits", "sizes", "watch"}
     with Simulation(FLEET, allow_commands=True) as mesh:
         mesh.run_for("10s")
         ground = mesh.client("Singapore")
@@ -103,6 +112,7 @@ def test_a_project_is_edited_in_a_gap_survives_a_crash_and_is_reverted(tmp_path)
         edit(project / "watch.py", "1e6", "2e6")
         edit(project / "total.sh", "+ each", "+ 10 * each")
         edit(project / "pyproject.toml", '"-c"', '"-l"')
+        edit(project / "pyproject.toml", '"digits.onnx"', '"digits.onnx"\nquota = 5')
         assert item_of(ground.diff(project), "total")["changes"] == ["file total.sh changed"]
 
         def crash_halfway(item):
@@ -136,7 +146,7 @@ def test_one_invalid_table_keeps_all_from_starting(mesh, tmp_path):
     with pytest.raises(MeshError, match=r"resident watch: .*nowhere"):
         ground.apply(project)
     assert ground.services() == []
-    assert actions(ground.diff(write(project, "a"))).keys() == {"total", "sizes", "watch"}
+    assert actions(ground.diff(write(project, "a"))).keys() == {"total", "digits", "sizes", "watch"}
 
 
 def test_pruned_work_returns_with_its_data_and_other_work_is_left_alone(mesh, tmp_path):
@@ -148,7 +158,7 @@ def test_pruned_work_returns_with_its_data_and_other_work_is_left_alone(mesh, tm
     mesh.run_for("30s")
 
     (tmp_path / "pyproject.toml").write_text(HEAD)
-    everything = {"total", "sizes", "watch"}
+    everything = {"total", "digits", "sizes", "watch"}
     assert actions(ground.apply(tmp_path, prune=True)) == dict.fromkeys(everything, "stop")
     mesh.run_for("30s")
     assert ground.diff(tmp_path, prune=True)["items"] == []
@@ -243,7 +253,11 @@ def test_a_failed_trial_holds_up_only_the_pruning(mesh, tmp_path):
     edit(tmp_path / "pyproject.toml", '"-c"', '"-l"')
     with pytest.raises(MeshError, match="service total: "):
         ground.apply(tmp_path, prune=True)
-    assert actions(ground.diff(tmp_path, prune=True)) == {"total": "update", "watch": "stop"}
+    assert actions(ground.diff(tmp_path, prune=True)) == {
+        "total": "update",
+        "digits": "stop",
+        "watch": "stop",
+    }
 
 
 def test_work_of_another_project_is_left_alone_and_that_of_none_is_adopted(mesh, tmp_path):
