@@ -7,6 +7,8 @@ import pytest
 
 from meshd.cli.resident_report import print_history, print_summary
 from meshd.client import Job, Placement
+from meshd.cluster.cluster import Cluster
+from meshd.cluster.conditions import NodeCondition
 from meshd.scheduler.residents.history import VERSIONS_MAX
 from protocols.errors import MeshError
 from protocols.jobspec import SECRET_CHARS_MAX
@@ -200,3 +202,8 @@ def test_a_job_takes_patterns_of_nodes(mesh, monkeypatch):
     monkeypatch.setattr("meshd.daemon.handlers.job_admission.NAMED_NODES_MAX", 1)
     with pytest.raises(MeshError, match=r"2 nodes match s-\*, but"):
         submit("s-*")
+    old = next(row["node"] for row in ground.nodes() if row["name"] == "s-1")
+    conditions = {old: NodeCondition.TOO_OLD}
+    monkeypatch.setattr(Cluster, "obstacle", lambda _cluster, node, *_: conditions.get(node))
+    submit("s-*")
+    assert refusal(submit, "*-1") == "no-candidates"
