@@ -601,10 +601,13 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "hub-unreachable": ("The model hub does not respond.", "Retry, or name a local folder."),
         "wrong-kind": (
-            "A prompt was sent to a model that takes arrays, or the reverse.",
+            "A request or an update is for another kind of model, such as a prompt for arrays.",
             "Check the model's kind with `meshd model ls`.",
         ),
-        "not-keeper": ("Another daemon controls this model.", "Stop the model on that daemon."),
+        "not-keeper": (
+            "Another daemon controls this model, or has served it.",
+            "Stop or update the model on that daemon.",
+        ),
         "context-full": (
             "The messages fill the model's context window, or a text is too long to embed.",
             "Shorten them, serve a language model with a larger `--context`, or ask an embedding "

@@ -372,6 +372,8 @@ MODELS = (
         "",
         "bad-request",
     ),
+    Limit("nodes that a model's `--on` matches", "meshd.apps.serving:NODES_MAX", "", "bad-service"),
+    Limit("replaced versions of a model that stay loaded", "meshd.apps.serving.logic:RETIRED_MAX"),
     Limit("daemons that use one model", "meshd.apps.serving.logic:CLIENTS_MAX", "", "not-running"),
     Limit("pipeline stages of a language model", "protocols:MODEL_STAGES_MAX", "", "bad-model"),
     Limit(

@@ -18,6 +18,9 @@ from meshd.apps.serving import embeddings
 from meshd.apps.serving.model_calls import EncodeForEmbedding
 from meshd.apps.serving.models.embedding import is_embedding_model, package_embedding_model
 from meshd.apps.serving.schema import EndpointRequest
+from meshd.client.connection import Client
+from meshd.client.models import build_model, order_model
+from meshd.client.options.model import ModelOptions
 from protocols.errors import MeshError
 from tests.apps.serving.serving_daemons import in_thread, serve, silence, star
 from tests.daemon.conftest import until
@@ -212,3 +215,32 @@ async def test_openais_package_gets_every_vector_despite_a_quota_and_a_failure(
     assert [row.index for row in answer.data] == list(range(len(texts)))
     vectors = [row.embedding for row in answer.data]
     np.testing.assert_allclose(vectors, list(map(normalised_mean, texts)), atol=1e-6)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+async def test_texts_get_the_vectors_of_one_version_during_an_update(tmp_path: Path) -> None:
+    files = modules("Pooling", pooling_mode="max")
+    old = write_encoder(tmp_path / "old", files)
+    write_encoder(tmp_path / "new", {})
+    wanted = [rows_of("a b").max(0), normalised_mean("a b")]
+    async with star(tmp_path / "homes", "a") as (_, station):
+        await serve(station, package_embedding_model(old, old), "tiny", quota_hz=50.0)
+        client = Client(station.home)
+
+        def version_of(texts: int) -> int:
+            rows = client.post("/v1/embeddings", model="tiny", input=["a b"] * texts)["data"]
+            vectors = [row["embedding"] for row in rows]
+            (version,) = (n for n in (0, 1) if np.allclose(vectors, wanted[n], atol=1e-5))
+            return version
+
+        def update_during_a_request() -> list[int]:
+            version_of(1)
+            with build_model(client, "tiny", "new", ModelOptions(), tmp_path, "", print) as built:
+                order_model(client, built, is_update=True, dry_run=False)
+            versions = [version_of(25)]
+            while not versions[-1]:
+                versions.append(version_of(25))
+            return versions
+
+        assert (await in_thread(update_during_a_request))[0] == 0

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from meshd.apps.serving import controllers
 from meshd.apps.serving.logic.versions import RETIRED_MAX
 from meshd.apps.serving.model_calls import OpenModel
 from meshd.client.models import build_model, order_model
@@ -197,7 +198,9 @@ def test_an_update_that_is_ordered_in_a_gap_waits_for_the_link(mesh: Simulation)
     assert answering_nodes(mesh, 40, 0.2) == ["s1", "s2"]
 
 
-def test_few_former_versions_stay_loaded_and_a_stop_ends_all(mesh: Simulation) -> None:
+def test_few_former_versions_stay_loaded_and_a_stop_ends_all(
+    mesh: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
     order(mesh, "0")
     mesh.do("infer", source="user", count=80, rate_hz=10, at="4s")
     for number in range(1, RETIRED_MAX + 3):
@@ -205,8 +208,12 @@ def test_few_former_versions_stay_loaded_and_a_stop_ends_all(mesh: Simulation) -
         order(mesh, str(number))
     mesh.run_for(2)
     assert len(replicas(mesh)) == 1 + RETIRED_MAX and answering_nodes(mesh, 80) == ["s1"]
+    monkeypatch.setattr(controllers, "NODES_MAX", 1)
+    with pytest.raises(MeshError, match="--on matches 2 nodes"):
+        order(mesh, "other", on=["s*"])
     with pytest.raises(MeshError, match="cannot use one of kind chat"):
         order(mesh, "other", kind="chat")
     mesh.client("origin")._client.post("/v1/served/model/stop")
     mesh.run_for(2)
-    assert mesh.client("s1")._client.get("/v1/served") == []
+    hosts = mesh._run.mesh.users.applications.running
+    assert hosts["s1"].serving.host.controllers() == []

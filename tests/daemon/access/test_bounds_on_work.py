@@ -142,3 +142,19 @@ async def test_an_updated_service_keeps_its_user_and_counts_against_its_token(fa
     assert await update(shared.token("manage"), "two", 2) == "ok"
     assert await update(token, "one", 2) == "capability-refused"
     assert (await shared.ask(token, "GET", "/services/two")).json()["user"] == shared.id_of(token)
+
+
+async def test_an_update_of_a_model_counts_only_its_new_slots(fast_group) -> None:
+    shared = await SharedDaemon(fast_group).start()
+    token = shared.token("work", slots=2)
+    assert await shared.outcome(token, "served", "m") == "ok"
+
+    async def update(**keys) -> str:
+        body = await shared.body("served", "m") | keys
+        return code_of(await shared.ask(token, "POST", "/served/m/update", body))
+
+    assert await update(replicas=3) == REFUSED
+    assert await update(replicas=2, dry_run=True) == "ok"
+    assert await shared.outcome(token, "served", "other") == "ok"
+    assert await update(replicas=2) == REFUSED
+    assert await update(quota_hz=1) == "ok"
