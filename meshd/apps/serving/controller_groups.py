@@ -229,8 +229,9 @@ class ControllerGroups:
         """Advance all groups, pin the blobs that they need, and return the messages to send."""
         outgoing: Outgoing = []
         for group in self.by_model.values():
+            may_keep = self._may_keep(group, group.deployment)
             view = _MeshView(
-                self._context, self.coverage_reader, group.deployment, self._controllers
+                self._context, self.coverage_reader, group.deployment, self._controllers, may_keep
             )
             states = group.advance(view, real_now())
             if group.is_member and self._is_origin_revoked(group):
@@ -263,14 +264,21 @@ class ControllerGroups:
                 self._file.path.unlink()
             self._saved = saved
 
+    def _may_keep(self, group: ControllerGroup, version: Deployment) -> bool:
+        """Return whether this member may hold a version, which an update may have ruled out."""
+        me = self._context.me
+        is_founder = me == group.term.origin or version.identity.number == 1
+        return is_founder or _may_copy(self.coverage_reader, version, me)
+
     def _hold_blobs(self, group: ControllerGroup) -> None:
         """Hold a model's blobs, and fetch missing ones from the members, the controller first."""
         context = self._context
         blobs = context.node.blobs
         spec = group.deployment.spec
         kind = OwnerKind.MODEL
-        update = group.deployment.wanted.spec.blobs
-        needed = (*spec.blobs, *(cid for cid in update if cid not in spec.blobs))
+        versions = group.deployment, group.deployment.wanted
+        kept = (each.spec for each in versions if self._may_keep(group, each))
+        needed = tuple(dict.fromkeys(cid for each in kept for cid in each.blobs))
         if (held := self._held.get(group.term.model)) is None or held.blobs != needed:
             held = _HeldModel((spec.name, str(group.term.model)), needed)
             self._held[group.term.model] = held
@@ -295,6 +303,8 @@ class _MeshView:
     coverage_reader: CoverageReader
     deployment: Deployment
     controllers: Mapping[str, ModelController]
+    may_keep: bool
+    """Whether this node may hold the files of the version that answers."""
 
     @property
     def _rules(self) -> HostRules:
@@ -302,7 +312,7 @@ class _MeshView:
         return self.coverage_reader.rules(constraints, ())
 
     def may_control(self) -> bool:
-        if not self.coverage_reader.can_control(self.context.me):
+        if not (self.may_keep and self.coverage_reader.can_control(self.context.me)):
             return False
         running = self.controllers.get(self.deployment.spec.name)
         if running is None:
@@ -314,9 +324,9 @@ class _MeshView:
         knows_versions = member is not None and V11 in member.presence.features
         if self.deployment.ordered.identity.number > 1 and not knows_versions:
             return False  # After a takeover, it would serve the first version.
-        if node not in (self.deployment.wanted.nodes or (node,)):
-            return False
-        return self.coverage_reader.is_able(node) and self._rules.may_control(node)
+        versions = self.deployment, self.deployment.wanted
+        reader = self.coverage_reader
+        return reader.is_able(node) and any(_may_copy(reader, each, node) for each in versions)
 
     def candidates(self) -> Iterator[NodeId]:
         """Yield the nodes of the replicas, which have the blobs, and then the nearest nodes.
@@ -344,6 +354,12 @@ class _MeshView:
         clock = self.context.clock
         is_due = self.coverage_reader.is_pass_due(node, clock.now())
         return round(PASS_TOLERANCE_NS / clock.speed) if is_due else 0
+
+
+def _may_copy(reader: CoverageReader, version: Deployment, node: NodeId) -> bool:
+    """Return whether the nodes and constraints of a version let a node keep a copy of it."""
+    rules = reader.rules(version.constraints or ModelConstraints(), ())
+    return (not version.nodes or node in version.nodes) and rules.may_control(node)
 
 
 def origin_of(group: ControllerGroup) -> tuple[NodeId, NodeId | None]:

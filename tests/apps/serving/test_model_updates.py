@@ -198,6 +198,20 @@ def test_an_update_that_is_ordered_in_a_gap_waits_for_the_link(mesh: Simulation)
     assert answering_nodes(mesh, 40, 0.2) == ["s1", "s2"]
 
 
+def test_the_old_version_keeps_its_standby_while_the_new_nodes_are_away(mesh: Simulation) -> None:
+    order(mesh, "old")
+    mesh.run_for(2)
+    mesh.do("partition", nodes="s2", lasting=60)
+    order(mesh, "new", on=["s2"])
+    mesh.run_for(1)
+    mesh.do("kill", nodes="origin", lasting=60)
+    mesh.run_for(10)
+    taken_over = shown(mesh, "s1")
+    assert (taken_over["status"], taken_over["previous"]["version"]) == ("ready", 1)
+    blobs = mesh.client("s1")._client.get("/v1/blobs")
+    assert [each["cid"] for each in blobs] == [taken_over["previous"]["program_hash"]]
+
+
 def test_few_former_versions_stay_loaded_and_a_stop_ends_all(
     mesh: Simulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:

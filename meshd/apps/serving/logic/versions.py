@@ -35,7 +35,7 @@ _NAMED_ONLY = ("model files", "outlines")
 
 
 class VersionHandover:
-    """Runs the versions of one model that are not announced to clients: the next and former ones.
+    """Runs the versions of one model that take no new requests: the next and the former ones.
 
     Args:
         create: Returns a new controller for a version.
@@ -105,6 +105,9 @@ class VersionHandover:
                 update if there is one, and the messages to send.
         """
         wanted = deployment.wanted
+        # An order from across a gap may bring a replaced version back, with its replicas.
+        current = running.deployment.version_id, wanted.version_id
+        self.retired = [each for each in self.retired if each.deployment.version_id not in current]
         outgoing = self._advance_retired(now)
         if self.trial is not None and self.trial.deployment.version_id != wanted.version_id:
             outgoing += self.trial.unloads()
@@ -130,9 +133,8 @@ class VersionHandover:
     def _advance_retired(self, now: Instant) -> Outgoing:
         """Keep the former versions that clients still ask for, and unload the others."""
         outgoing: Outgoing = []
-        used = [each for each in self.retired if each.clients or now < self._linger_until][
-            -RETIRED_MAX:
-        ]
+        is_lingering = now < self._linger_until
+        used = [each for each in self.retired if each.clients or is_lingering][-RETIRED_MAX:]
         for each in self.retired:
             outgoing += each.advance(now, is_announced=False)[0] if each in used else each.unloads()
         self.retired = used
