@@ -69,7 +69,7 @@ def build_model(
     keys = options.request_keys(folder, warn)
     with scratch_folder(stages_parent()) as scratch:
         package = package_model(
-            model, scratch, options.stages, options.bits, options.context, folder
+            model, scratch, options.stages, options.bits, options.context_tokens, folder
         )
         if package.fields["kind"] == "chat" and options.replicas > 1:
             raise InputError("usage", "--replicas must be 1 for a language model")

@@ -143,7 +143,7 @@ class ModelOptions:
     quota: Quota = 0.0
     stages: Stages = None
     bits: Bits = None
-    context: Context = None
+    context_tokens: Context = None
     memory: Memory = None
     label: Labels = None
     operator: OperatorName = ""
