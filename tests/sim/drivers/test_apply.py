@@ -94,9 +94,14 @@ def mesh(monkeypatch, tmp_path):
         yield mesh
 
 
-def test_a_project_is_edited_in_a_gap_survives_a_crash_and_is_reverted(tmp_path):
-    project = write(tmp_path, "s-1-1")
-    everything = {"total", "digits", "sizes", "watch"}
+@pytest.mark.long
+@pytest.mark.parametrize(  # A model's controller takes minutes to simulate for these six hours.
+    "has_model", [False, pytest.param(True, marks=pytest.mark.extended)]
+)
+def test_a_project_is_edited_in_a_gap_survives_a_crash_and_is_reverted(tmp_path, has_model):
+    kinds = [kind for kind in TABLES if has_model or kind != "model"]
+    project = write(tmp_path, "s-1-1", *kinds)
+    everything = {"total", "sizes", "watch"} | ({"digits"} if has_model else set())
     with Simulation(FLEET, allow_commands=True) as mesh:
         mesh.run_for("10s")
         ground = mesh.client("Singapore")
@@ -112,7 +117,8 @@ def test_a_project_is_edited_in_a_gap_survives_a_crash_and_is_reverted(tmp_path)
         edit(project / "watch.py", "1e6", "2e6")
         edit(project / "total.sh", "+ each", "+ 10 * each")
         edit(project / "pyproject.toml", '"-c"', '"-l"')
-        edit(project / "pyproject.toml", '"digits.onnx"', '"digits.onnx"\nquota = 5')
+        if has_model:
+            edit(project / "pyproject.toml", '"digits.onnx"', '"digits.onnx"\nquota = 5')
         assert item_of(ground.diff(project), "total")["changes"] == ["file total.sh changed"]
 
         def crash_halfway(item):
@@ -134,7 +140,8 @@ def test_a_project_is_edited_in_a_gap_survives_a_crash_and_is_reverted(tmp_path)
         assert ground.ask_service("total", "1")["text"] == "15\n"
         mesh.run_for("3h")
         assert states(ground) == {"s-1-1": ("running", 2)}
-        assert actions(ground.apply(write(project, "s-1-1"))) == dict.fromkeys(everything, "update")
+        write(project, "s-1-1", *kinds)
+        assert actions(ground.apply(project)) == dict.fromkeys(everything, "update")
         assert ground.ask_service("total", "1")["text"] == "16\n"
         assert next(ground.follow("sizes"))["data"].split() == [b"8"]
 
