@@ -25,7 +25,10 @@ DIFFERS = 1
 """Exit code of `meshd diff` if anything would change, as that of diff(1) and `kubectl diff`."""
 
 _MARKS = {"start": "+", "update": "~", "stop": "-", "none": "="}
+"""The sign that begins the line of an item, by its action."""
+
 _DONE = {"start": "started", "update": "updated", "stop": "stopped"}
+"""The past participle of each action that changes something."""
 
 Folder = Annotated[
     Path,

@@ -9,7 +9,8 @@ import typer
 
 from meshd.client.options.groups import Group
 from meshd.client.project.described import DescribedWork
-from meshd.client.project.file import ProjectFile, WorkKind, has_table
+from meshd.client.project.file import ProjectFile, has_table
+from meshd.client.project.keys import WorkKind
 
 ProjectFolder = Annotated[
     Path | None,

@@ -11,7 +11,8 @@ from typing import Any
 
 from meshd.base.intake.key_faults import KeyFault, dotted, fields_of, shape_faults
 from meshd.base.units import parse_mebibytes, parse_seconds
-from meshd.client.project.file import ProjectFile, ProjectTable, ResidentKeys
+from meshd.client.project.file import ProjectFile, ProjectTable
+from meshd.client.project.keys import ResidentKeys
 from protocols.errors import InputError
 from protocols.jobspec import ResidentSpec
 

@@ -140,7 +140,8 @@ Nodes = Annotated[
     Texts,
     typer.Option(
         "--on",
-        help="Run only on this node. Repeat the option to allow several nodes. Default: any node.",
+        help="Run only on this node, or on those that match a pattern such as 's-*'. Can be "
+        "repeated. Default: any node.",
         autocompletion=complete_node,
     ),
 ]

@@ -1,7 +1,4 @@
-"""A standing job, service or model as a command's options or a project's table describe it.
-
-A table has the key `program`, and one for each option in the group of its kind.
-"""
+"""A standing job, service or model as a command's options or a project's table describe it."""
 
 from __future__ import annotations
 
@@ -10,34 +7,15 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, Union, get_args, get_origin
+from typing import Any, Generic
 
-import msgspec
-from msgspec import UNSET, Meta
-
-from meshd.client.options.groups import Group, GroupOption, assemble, options_of
-from meshd.client.options.model import ModelOptions
-from meshd.client.options.service import ServiceOptions
-from meshd.client.options.standing import StandingOptions
-from meshd.client.project.file import (
-    KeyText,
-    KeyTexts,
-    ProjectFile,
-    ProjectTable,
-    VariableName,
-    WorkKind,
-    lacking_table,
-)
+from meshd.client.options.groups import Group, assemble, options_of
+from meshd.client.project.file import ProjectFile, ProjectTable, lacking_table
 from meshd.client.project.files import project_files
+from meshd.client.project.keys import WorkKind
 from meshd.client.project.metadata import project_name
+from meshd.client.project.option_keys import GROUPS, as_option
 from protocols.errors import InputError, MeshError
-
-GROUPS: dict[WorkKind, Any] = {
-    "service": ServiceOptions,
-    "model": ModelOptions,
-    "standing": StandingOptions,
-}
-"""The group of options that describes each kind of work."""
 
 
 @dataclass(frozen=True)
@@ -66,37 +44,32 @@ class DescribedWork(Generic[Group]):
 
         Args:
             given: Values by the names of their options' fields, which replace the table's keys.
-                Variables are merged by name instead, and None leaves a key out.
+                Variables are merged by name instead.
             program: The words that replace the table's `program`, if there are any.
         """
         table = file.table(kind, name)
         given = given or {}
         options = {each.key: each for each in options_of(GROUPS[kind])}
         values = {
-            options[key].name: _as_option(options[key], value)
+            options[key].name: as_option(options[key], value)
             for key, value in table.keys.items()
             if key in options
         }
         if given.get("env"):
             given = {**given, "env": [*values.get("env", ()), *given["env"]]}
-        values = {
-            field: value for field, value in (values | dict(given)).items() if value is not None
-        }
+        values |= given
         words = program or table.keys.get("program", [])
         if isinstance(words, str):
             words = [words]
         overridden = {key for key, each in options.items() if each.name in given}
         keys = {key: value for key, value in table.keys.items() if key not in overridden}
         own = ProjectTable(kind, name, table.document, keys)
-        work: DescribedWork[Any] = DescribedWork(
-            name, list(words), assemble(GROUPS[kind], values), file.folder, own
-        )
-        return work
+        return DescribedWork(name, list(words), assemble(GROUPS[kind], values), file.folder, own)
 
     @property
     def project(self) -> str:
         """The name of the project whose table describes the work, or ""."""
-        return project_name(self.table.document.data) or "" if self.table else ""
+        return (project_name(self.table.document.data) or "") if self.table else ""
 
     def lacking_program(self, kind: WorkKind, others: str) -> str:
         """Return the message for work without a command. `others` names what may replace one."""
@@ -121,7 +94,8 @@ class DescribedWork(Generic[Group]):
         subjects += (key for key, value in table.keys.items() if _is_quoted(value, text))
         if "meshd " not in text:  # The options of an advised command must stay as they are.
             text = re.sub(option, r"`\1`", text)
-        return table.located(subjects[0] if subjects else "", text)
+        key = subjects[0] if subjects else ""
+        return table.located(key, text.removeprefix(f"`{key}`: "))
 
     @contextmanager
     def naming_keys(self) -> Iterator[None]:
@@ -132,45 +106,6 @@ class DescribedWork(Generic[Group]):
             if isinstance(error, InputError) or error.code in ("unknown-node", "no-candidates"):
                 error.message = "\n".join(map(self.reworded, error.message.split("\n")))
             raise
-
-
-def keys_record(kind: WorkKind) -> type[msgspec.Struct]:
-    """Return the record that has the valid keys of a kind's tables, with their types."""
-    program = KeyText if kind == "model" else tuple[KeyText, ...]
-    options = list(options_of(GROUPS[kind]))
-    keys = [("program", program, UNSET), *((each.name, _key_type(each), UNSET) for each in options)]
-    names = {each.name: each.key for each in options}
-    return msgspec.defstruct(kind, keys, forbid_unknown_fields=True, rename=names)
-
-
-def _key_type(option: GroupOption) -> Any:
-    """Return the type of an option's key. A number may stand for a text, as in `memory = 512`."""
-    kind = _value_type(option)
-    if option.key == "env":
-        return dict[VariableName, str | int]
-    if get_origin(kind) is Literal:
-        numbers = [int(each) for each in get_args(kind) if each.isdecimal()]
-        return Literal.__getitem__((*get_args(kind), *numbers))
-    if kind in (int, float):
-        return Annotated[kind, Meta(ge=option.info.min, le=option.info.max)]
-    return {list[str]: KeyTexts, Path: KeyText, str: str | int | float}.get(kind, kind)
-
-
-def _value_type(option: GroupOption) -> Any:
-    """Return the type of an option's value, without the None that stands for its absence."""
-    kind = get_args(option.annotation)[0]
-    is_optional = type(None) in get_args(kind) and get_origin(kind) in (Union, type(int | None))
-    return get_args(kind)[0] if is_optional else kind
-
-
-def _as_option(option: GroupOption, value: Any) -> Any:
-    """Convert the valid value of a key to that which the command line would give its option."""
-    kind = _value_type(option)
-    if option.key == "env":
-        return [f"{name}={each}" for name, each in value.items()]
-    if kind == list[str]:
-        return [value] if isinstance(value, str) else value
-    return str(value) if get_origin(kind) is Literal else kind(value)
 
 
 def _is_quoted(value: Any, message: str) -> bool:

@@ -7,59 +7,22 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from types import GenericAlias
-from typing import Annotated, Any, Literal, TypeAlias, get_args
+from typing import Any
 
 import msgspec
-from msgspec import Meta
 
 from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
 from meshd.base.intake.key_faults import KeyFault, dotted, fields_of, shape_faults
 from meshd.base.names import did_you_mean, nearest
-from meshd.base.program_styles import Library
+from meshd.client.project.keys import KINDS, ResidentKeys, WorkKind
 from meshd.host.adapters.user_files import read_user_settings
 from protocols.errors import InputError
 
 PROJECT_FILE = "pyproject.toml"
 """Name of the file that describes a Python project."""
 
-WorkKind: TypeAlias = Literal["service", "model", "standing", "resident"]
-"""A kind of lasting work, by the name of its command and of its tables."""
-
-KINDS: tuple[WorkKind, ...] = get_args(WorkKind)
-"""The kinds in the order in which they start, which puts those that programs ask first."""
-
 _OWN = ("tool", "meshd")
 """The path of the table that has a table for each kind."""
-
-KeyText: TypeAlias = Annotated[str, Meta(min_length=1, description="a valid value")]
-KeyTexts: TypeAlias = KeyText | tuple[KeyText, ...]
-VariableName: TypeAlias = Annotated[
-    str, Meta(pattern=r"\A[A-Za-z_][A-Za-z0-9_]*\Z", description="the name of a variable")
-]
-
-
-class ResidentKeys(msgspec.Struct, forbid_unknown_fields=True, rename="kebab"):
-    """The keys of one program, which are `program` and long options of `meshd resident run`."""
-
-    program: KeyTexts | None = None
-    on: KeyTexts = ()
-    file: KeyTexts = ()
-    exclude: KeyTexts = ()
-    requirements: KeyTexts = msgspec.field(default=(), name="with")
-    env: dict[VariableName, str | int] = {}
-    secret: VariableName | tuple[VariableName, ...] = ()
-    port: KeyTexts = ()
-    service: KeyTexts = ()
-    healthy_after: str | float = ""
-    watchdog: str | float = ""
-    memory: str | int = ""
-    folder_size: str | int = ""
-    library: Library | None = None
-    image: KeyText | None = None
-    user: str | int = ""
-    entrypoint: str | tuple[str, ...] = ""
-    shm_size: str | int = ""
-    network: Literal["host", "none"] | None = None
 
 
 @dataclass(frozen=True)
@@ -97,7 +60,7 @@ class ProjectFile:
     folder: Path
     document: ParsedDocument
     tables: dict[WorkKind, dict[str, ProjectTable]]
-    """The tables by kind and name. Every kind is present, in the order of `KINDS`."""
+    """The tables by kind and name. Every kind is present."""
 
     @classmethod
     def from_folder(cls, folder: Path) -> ProjectFile:
@@ -152,7 +115,7 @@ def lacking_table(kind: WorkKind, name: str) -> str:
 @cache
 def _records() -> dict[WorkKind, type[msgspec.Struct]]:
     """Return the record of each kind's keys. Importing their options would slow every client."""
-    from meshd.client.project.described import GROUPS, keys_record
+    from meshd.client.project.option_keys import GROUPS, keys_record
 
     return {**{kind: keys_record(kind) for kind in GROUPS}, "resident": ResidentKeys}
 

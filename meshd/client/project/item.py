@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
 from meshd.client.connection import Client
-from meshd.client.project.file import ProjectFile, WorkKind
+from meshd.client.project.file import ProjectFile
+from meshd.client.project.keys import WorkKind
 
 Record: TypeAlias = dict[str, Any]
 """An answer of the daemon."""
@@ -18,7 +19,7 @@ Record: TypeAlias = dict[str, Any]
 
 @dataclass
 class ItemPlan:
-    """What `apply` would do to one resident program, standing job, service or served model."""
+    """The action that one resident program, standing job, service or served model needs."""
 
     kind: WorkKind
     name: str
@@ -55,7 +56,7 @@ class ItemPlan:
 
 @dataclass(frozen=True)
 class Planning:
-    """What the comparison of each item needs."""
+    """The client, the file and the settings with which each item is compared."""
 
     client: Client
     file: ProjectFile

@@ -10,8 +10,8 @@ from typing import Protocol
 
 from meshd.client.connection import Client
 from meshd.client.project import model_item, resident_item, service_item, standing_item
-from meshd.client.project.file import WorkKind
 from meshd.client.project.item import ItemPlan, Planning, Record
+from meshd.client.project.keys import WorkKind
 from meshd.client.project.metadata import project_name
 from protocols.errors import InputError, MeshError
 
@@ -41,6 +41,7 @@ _MODULES: dict[WorkKind, ItemModule] = {
     "standing": standing_item,
     "resident": resident_item,
 }
+"""The functions of each kind, in the order in which work starts: first what programs may ask."""
 
 
 @dataclass

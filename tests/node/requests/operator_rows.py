@@ -23,6 +23,7 @@ from meshd.core.operator_requests import (
 )
 from meshd.daemon.node_names import NodeNames
 from meshd.node.requests import services, standing
+from meshd.scheduler.standing.origin_rows import StandingJob
 from protocols.errors import ProtocolError
 from protocols.jobspec import Limits, OutputsOf, PlacementSpec, ShardSpec
 from protocols.outage import PlannedOutage
@@ -137,7 +138,8 @@ async def replacement_for_earlier_files(mesh):
 
 
 @row("bad-job", "it is still stopping")
-async def replacement_of_a_stopped_standing_job(mesh):
+async def replacement_of_a_stopping_standing_job(mesh):
+    mesh.monkeypatch.setattr(StandingJob, "has_ended", False)  # Its node has yet to confirm.
     done(await stand(mesh))
     done(await stop_standing(mesh))
     return await stand(mesh, replace=True)
