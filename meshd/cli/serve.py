@@ -87,7 +87,7 @@ def _default_name(model: str) -> str:
 
 @with_option_groups
 def serve(
-    invocation: typer.Context,
+    context: typer.Context,
     model: Model,
     options: ModelOptions,
     name: Name = "",
@@ -112,7 +112,7 @@ def serve(
         typed = DescribedWork(name or _default_name(model), [model], options)
     else:
         typed = DescribedWork(model, [], options)
-    work = describe(invocation, "model", typed, project)
+    work = describe(context, "model", typed, project)
     with work.naming_keys():
         check_model(client, work.name, work.options, work.folder)
     answer = _order(client, work, work.project, is_update=False, dry_run=False)
@@ -121,7 +121,7 @@ def serve(
 
 @with_option_groups
 def update(
-    invocation: typer.Context,
+    context: typer.Context,
     name: ServedName,
     options: ModelOptions,
     model: NewModel = None,
@@ -144,7 +144,7 @@ def update(
     old = client.get(served_path(name))
     how = {"is_update": True, "dry_run": dry_run, "retry": retry}
     typed = DescribedWork(old["name"], [model] if model else [], options)
-    work = describe(invocation, "model", typed, project)
+    work = describe(context, "model", typed, project)
     if not (work.program or work.table):
         raise InputError("usage", f"name the new model; {lacking_table('model', work.name)}")
     answer = _order(client, work, work.project or old.get("project", ""), **how)

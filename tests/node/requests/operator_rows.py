@@ -139,7 +139,7 @@ async def replacement_for_earlier_files(mesh):
 
 @row("bad-job", "it is still stopping")
 async def replacement_of_a_stopping_standing_job(mesh):
-    mesh.monkeypatch.setattr(StandingJob, "has_ended", False)  # Its node has yet to confirm.
+    mesh.patch(StandingJob, "has_ended", False)  # Its node has yet to confirm.
     done(await stand(mesh))
     done(await stop_standing(mesh))
     return await stand(mesh, replace=True)
