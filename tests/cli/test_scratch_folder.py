@@ -15,19 +15,20 @@ from meshd.host.adapters.scratch_folder import scratch_folder
 SERVE = """
 import signal, sys
 from unittest.mock import Mock
-from meshd.cli import serve
+from meshd.cli import main, serve
 from meshd.client import models
-from meshd.client.options.model import ModelOptions
 
 def package_model(model, scratch, *options):
     (scratch / "stage-0.data").write_text("weights")
     with models.scratch_folder():
-        signal.raise_signal(int(sys.argv[1]))
+        signal.raise_signal(number)
 
-signal.signal(int(sys.argv[1]), signal.SIG_DFL)
+number = int(sys.argv[1])
+signal.signal(number, signal.SIG_DFL)
 serve.Client = Mock()
 models.package_model = package_model
-serve.serve.__wrapped__("model", ModelOptions())
+sys.argv[1:] = ["model", "serve", "model"]
+main()
 """
 """A program that runs `meshd model serve`, and gets a signal while the stages are being built."""
 
