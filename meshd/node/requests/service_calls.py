@@ -318,7 +318,7 @@ def _preview(
     with suppress(MeshError):  # The admission has warned that there is no suitable node.
         hosts = check_candidates(context, spec) if changes else []
     now = context.clock.now()
-    states = (context.node.context.absences.availability(node, now).state for node in hosts)
+    states = (context.node.publications.absences.availability(node, now).state for node in hosts)
     absent = () if Reachability.IN_REACH in states else tuple(hosts)
     return replace(present, changes=tuple(changes), absent=absent)
 
