@@ -136,12 +136,16 @@ def test_a_follower_hears_of_expired_and_damaged_results(tmp_path: Path) -> None
     assert followed.err.count("already deleted 2 of the results of big") == 1
 
 
+BIG = {"name": "big", "status": "running", "version": 1, "pattern": "big/*"}
+"""The part of a job's summary that `show` prints above its nodes."""
+
+
 def test_a_full_submitter_says_that_it_is_the_one_without_room(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     node = {"node_name": "sat", "heard_at": None, "waiting": 0, "uncollected": 9, "skipped": 0}
     for state, code in (("running", "store-full"), ("store-full", "")):
-        answer = {"nodes": [node | {"state": state, "code": code}]}
+        answer = BIG | {"nodes": [node | {"state": state, "code": code}]}
         monkeypatch.setattr(Client, "get", lambda client, path, answer=answer: answer)
         show("big", tmp_path)
         assert ("this daemon has no room" in capsys.readouterr().out) == bool(code)
@@ -149,7 +153,7 @@ def test_a_full_submitter_says_that_it_is_the_one_without_room(
 
 def test_show_explains_a_node_that_is_gone(monkeypatch, capsys, tmp_path: Path) -> None:
     node = {"node_name": "sat", "heard_at": None, "waiting": 0, "uncollected": 9, "skipped": 0}
-    answer = {"nodes": [node | {"state": "running", "code": "holder-gone"}]}
+    answer = BIG | {"nodes": [node | {"state": "running", "code": "holder-gone"}]}
     monkeypatch.setattr(Client, "get", lambda client, path: answer)
     show("big", tmp_path)
     assert "sat: it has left or has been declared dead" in capsys.readouterr().out

@@ -146,7 +146,7 @@ async def arguments(shared: SharedDaemon, request: str, route: dict, document: d
     body = {"model": "served"} if content else None
     if "application/json" in content:
         body = sample(content["application/json"]["schema"], document)
-        if path.endswith("update") and way != "served":
+        if path.endswith(("update", "}/check")) and way != "served":
             body = {"spec": ECHO}
         elif path == "/v1/residents":
             body |= {"spec": ECHO}
