@@ -23,6 +23,7 @@ from tests.bench import (
     emulator,
     episodes,
     executor,
+    features,
     fleet_sizes,
     full,
     goodput,
@@ -127,6 +128,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "filing": million.show_filing,
     "emulator": emulator.show,
     "waits": waits.show,
+    "features": features.show,
 }
 """The function that measures and prints each subject, in the order in which subjects run."""
 
@@ -152,13 +154,13 @@ SLOW = (
     *("planet", "large", "full", "serving", "shapes", "clients", "dashboard", "million"),
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
-    *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput"),
+    *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput", "features"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 UNWRITTEN = (
     *("widest", "counter", "beacon-loss", "large", "full", "clients", "dashboard"),
-    "resident-day",
+    *("resident-day", "features"),
 )
 """Subjects for which the manual has only the command, so that `--write` just shows them."""
 
