@@ -189,3 +189,9 @@ def test_each_process_of_the_machine_is_examined_once(monkeypatch: pytest.Monkey
         assert all(child.pid in tree.pids() for _ in range(5))
     assert examined.count(str(child.pid)) == 1 and str(os.getpid()) not in examined
     assert os.getppid() not in tree.pids()
+
+
+async def test_a_command_that_falls_asleep_beyond_a_limit_is_ended(harness: WorkerHarness) -> None:
+    script = "sleep 0.3; head -c 9000000 /dev/zero > big; exec sleep 60"
+    finished = await harness.command("sh", "-c", script, scratch_bytes_max=8 << 20)
+    assert finished.code == "scratch-limit"

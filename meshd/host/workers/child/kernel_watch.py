@@ -69,6 +69,10 @@ class KernelWatch:
             self._states = states
         self._latest = counts
 
+    def has_news(self) -> bool:
+        """Return whether the kernel has counted a kill or a refusal that is not cleared yet."""
+        return kernel_counts() != self._cleared
+
     def finish(self) -> None:
         """Check a command that has ended or could not start, and raise as `sample` does."""
         if code := shortage_between(self._cleared, kernel_counts()):

@@ -7,6 +7,7 @@ import os
 import signal
 import stat
 import sys
+import time
 from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
@@ -106,6 +107,21 @@ def parents_first(pids: Iterable[int]) -> list[int]:
             return 0
 
     return sorted(pids, key=depth)
+
+
+def cpu_times(pids: Iterable[int]) -> dict[int, float] | None:
+    """Return the CPU seconds of those processes that still exist, or None if one is unreadable."""
+    times = {}
+    for pid in pids:
+        try:
+            if sys.platform == "linux":  # This is the id that clock_getcpuclockid(3) returns.
+                times[pid] = time.clock_gettime(~pid << 3 | 2)
+            else:
+                times[pid] = sum(psutil.Process(pid).cpu_times()[:2])
+        except (psutil.Error, OSError):
+            if psutil.pid_exists(pid):
+                return None
+    return times
 
 
 def resident_bytes(pid: int) -> int:

@@ -2,7 +2,7 @@
 
 The limits are enforced by sampling, and a program that exceeds one is killed as a whole. An rlimit
 would make one write or one allocation fail instead. A shell script carries on after that, and ends
-with exit code 0 and half of its answer.
+with exit code 0 and half of its answer. A command is sampled only while it uses CPU time.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from meshd.core.folder_quota import FolderAccount, FolderQuota, FolderUse, scrat
 from meshd.host.adapters.disk_space import free_bytes, used_bytes
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.process_tree import (
+    cpu_times,
     listening_port,
     open_files,
     proportional_bytes,
@@ -45,8 +46,66 @@ _PORTS_PAUSE_MAX_S = 2.0
 _REST = 20
 """Ratio of the pause after a costly measurement to the CPU time that the measurement took."""
 
+_ASLEEP_S = 2.0
+"""Minimum interval between two samples of a sleeping command, whose files others may change."""
+
+_ASLEEP_REST = 500
+"""Ratio of that interval to the CPU time of a costly sample, such as one of a large folder."""
+
+_ASLEEP_MAX_S = 30.0
+"""Maximum interval between two samples of a sleeping command."""
+
+_DOZE_SHARE = 0.02
+"""Share of a command's time asleep by which the pause between two looks at its CPU time grows."""
+
+_FILL_BYTES_S = 2 << 30
+"""Rate, in bytes per second, at which a command that wakes is assumed to fill its memory."""
+
 _FULL_BYTES = 1 << 20
 """Free space below which a disk counts as full."""
+
+
+class SampleSchedule:
+    """Decides when a command is sampled, so that one that sleeps costs next to nothing.
+
+    A process that has used no CPU time cannot have allocated, written, forked or listened. Costly
+    checks skip some samples, so each gets another one after the command has fallen asleep.
+    """
+
+    def __init__(self) -> None:
+        self._times: dict[int, float] | None = None
+        self._has_run = True
+        self._ran_at = 0.0
+        self._owed: list[float] = []
+        """The times at which the checks that have not seen the command asleep are due."""
+        self._routine_at = 0.0
+
+    def is_owed(self, pids: Collection[int], now: float) -> bool:
+        """Return whether anything that these processes have done calls for a sample now."""
+        times = cpu_times(pids)
+        self._has_run = times is None or times != self._times
+        self._times = times
+        if self._has_run:
+            self._ran_at = now
+        return self._has_run or any(due <= now for due in self._owed)
+
+    def is_routine_due(self, now: float) -> bool:
+        """Return whether it is time for a sample even if the command has done nothing."""
+        return now >= self._routine_at
+
+    def slack_s(self, now: float, room_bytes: int) -> float:
+        """Return the time by which the next look at a sleeping command may be put off.
+
+        It is too short for the command to fill the `room_bytes` that its memory limit leaves it,
+        and within the interval at which files are measured anyway.
+        """
+        dozed_s = _DOZE_SHARE * (now - self._ran_at)
+        return min(dozed_s, max(0, room_bytes) / _FILL_BYTES_S, _FILES_SAMPLE_S - SAMPLE_S)
+
+    def on_sampled(self, now: float, cost_s: float, dues: Collection[float]) -> None:
+        """Record a sample that began at `now`, and the time at which each check is next due."""
+        self._owed = list(dues) if self._has_run else [due for due in self._owed if due > now]
+        self._routine_at = now + min(max(_ASLEEP_S, _ASLEEP_REST * cost_s), _ASLEEP_MAX_S)
 
 
 class FileWatch:
@@ -70,7 +129,8 @@ class FileWatch:
         self._given = _disk_usage(folder.work) if is_command else (0, 0)
         self._written_before = written_bytes()
         self._was_short_of_descriptors = False
-        self._due = 0.0
+        self.due = 0.0
+        """The time before which a sample checks only the output."""
 
     def sample(self, pids: Collection[int] = ()) -> None:
         """Check a running program, whose processes are `pids`. Call this every `SAMPLE_S`.
@@ -79,7 +139,7 @@ class FileWatch:
             MeshError: "output-limit", "scratch-limit", "disk-full" or "open-files-limit".
         """
         self._check_output()
-        if time.monotonic() < self._due:
+        if time.monotonic() < self.due:
             return
         begun = time.thread_time()
         descriptors, unnamed_bytes = open_files(pids)
@@ -87,7 +147,7 @@ class FileWatch:
             raise _too_many_open_files()
         self._was_short_of_descriptors |= 2 * descriptors >= limits.open_files_max()
         self._check_scratch(unnamed_bytes)
-        self._due = time.monotonic() + max(_FILES_SAMPLE_S, _REST * (time.thread_time() - begun))
+        self.due = time.monotonic() + max(_FILES_SAMPLE_S, _REST * (time.thread_time() - begun))
 
     def finish(self) -> None:
         """Check a program that has ended, whatever its exit code, and raise as `sample` does.
@@ -175,8 +235,10 @@ class MemoryWatch:
     def __init__(self, bytes_max: int, temporary: int | None = None) -> None:
         self._bytes_max = bytes_max
         self._temporary = temporary
-        self._due = 0.0
-        self._was_above = False
+        self.due = 0.0
+        """The time before which a sample does not look for shared pages."""
+        self.was_above = False
+        """Whether the latest reading exceeded the limit, which the next one must confirm."""
         self._temporary_bytes = 0
         self.peak_bytes = 0
         """The most that the command was seen to hold, with its files in memory."""
@@ -187,18 +249,18 @@ class MemoryWatch:
         resident = [resident_bytes(pid) for pid in pids]
         self.peak_bytes = max(self.peak_bytes, sum(resident) + self._temporary_bytes)
         if sum(resident) <= self._bytes_max:
-            self._was_above = False
+            self.was_above = False
             return
         self.check_process(max(resident))
-        if time.monotonic() < self._due:
+        if time.monotonic() < self.due:
             return
         begun = time.thread_time()
         is_above = sum(map(proportional_bytes, pids)) > self._bytes_max
         # One reading is not enough: between vfork and exec, two processes report the same pages.
-        if is_above and self._was_above:
+        if is_above and self.was_above:
             raise MeshError(*limits.out_of_memory(self._bytes_max))
-        self._was_above = is_above
-        self._due = 0.0 if is_above else time.monotonic() + _REST * (time.thread_time() - begun)
+        self.was_above = is_above
+        self.due = 0.0 if is_above else time.monotonic() + _REST * (time.thread_time() - begun)
 
     def sample_shm(self, pid: int) -> None:
         """Check the files in the private /dev/shm of a process, which need not be mapped."""
@@ -234,18 +296,19 @@ class PortWatch:
     def __init__(self, report: Callable[[int], None]) -> None:
         self._report = report
         self._pause_s = SAMPLE_S
-        self._due = 0.0
+        self.due = 0.0
+        """The time before which a sample does nothing."""
 
     def sample(self, pids: Collection[int]) -> None:
         """Search the command's processes if that is due. Call this every `SAMPLE_S`."""
-        if time.monotonic() < self._due:
+        if time.monotonic() < self.due:
             return
         begun = time.thread_time()
         port = listening_port(pids)
         self._pause_s = min(1.25 * self._pause_s, _PORTS_PAUSE_MAX_S)
-        self._due = time.monotonic() + max(self._pause_s, _REST * (time.thread_time() - begun))
+        self.due = time.monotonic() + max(self._pause_s, _REST * (time.thread_time() - begun))
         if port is not None:
-            self._due = math.inf
+            self.due = math.inf
             self._report(port)
 
 
