@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 
 import trio
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from meshd.core import FileExpected, FilePublished, Note
+from meshd.core import BlobStored, FileExpected, FilePublished, Note
 from meshd.core.blob_ledger import footprint
 from meshd.core.files import Original
 from meshd.daemon.context import DaemonContext
@@ -17,6 +17,7 @@ from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.network.files.names import name_fault
 from meshd.network.files.published import PUBLISHED_MAX, STORE_SHARE_MAX
+from meshd.network.files.usage import NewFile
 from meshd.scheduler.jobs.outputs.census import shard_named
 from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
 from protocols.bounds import BLOB_BYTES_MAX
@@ -162,6 +163,51 @@ async def publish(
     if file is None or file.cid != cid:  # A standing job or another request has been quick.
         return PublishedFile(name, cid, blob.bytes, context.clock.now())
     return file
+
+
+def has_ample_room(context: DaemonContext, sizes: Mapping[str, int]) -> bool:
+    """Return whether new files, given by name, fit together without `make_room` doing anything."""
+    ledger = context.blobs.ledger
+    space = sum(map(ledger.space_for, sizes.values()))
+    if ledger.bytes_pinned + space > STORE_SHARE_MAX * ledger.bytes_max:
+        return False
+    return context.node.files.has_room(NewFile(name, None, size) for name, size in sizes.items())
+
+
+async def publish_batch(
+    context: DaemonContext, files: Sequence[tuple[str, bytes, Original]]
+) -> None:
+    """Publish small files of a watched folder in order, and return once they are on disk.
+
+    The node records the `Original` of each file that it accepts. No published file is replaced.
+
+    Raises:
+        MeshError: An error of the store.
+    """
+
+    async def store() -> list[Cid]:
+        contents = [data for _, data, _ in files]
+        with context.blobs.until_posted():
+            cids = await trio.to_thread.run_sync(context.blobs.put_batch, contents)
+            for cid, data in zip(cids, contents, strict=True):
+                context.driver.post(BlobStored(cid, len(data)))
+        return cids
+
+    context.check_store()
+    cids = await context.driver.disk.unless_stalled(store)
+    events = [
+        FilePublished(name, cid, len(data), replace(original, cid=cid))
+        for (name, data, original), cid in zip(files, cids, strict=True)
+        if context.node.files.get(name) is None
+    ]
+    with context.blobs.using(*cids):
+        for event in events[:-1]:
+            context.driver.post(event)
+        if events:
+            await context.driver.submit(events[-1])
+        for cid in cids:
+            if cid in context.node.blobs.pins:
+                context.blobs.retain(cid)  # A job with the same blob may have released it.
 
 
 async def _within_limits(

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator
+import sys
+from collections.abc import AsyncIterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -15,6 +17,12 @@ WRITE_BYTES = 2 << 20
 
 WRITE_CHUNKS_MAX = 256
 """Maximum number of a stream's chunks that are collected for one write, however small they are."""
+
+BATCH_FILES_MAX = 128
+"""Maximum number of small files that are stored together."""
+
+SMALL_FILE_BYTES = 64 << 10
+"""Maximum size of a file that is stored together with others, for which it is held in memory."""
 
 
 def hash_file(path: Path) -> tuple[Cid, int, bytes]:
@@ -51,6 +59,20 @@ async def write_hashed(path: Path, chunks: AsyncIterator[bytes]) -> tuple[Cid, i
         await trio.to_thread.run_sync(write_batch, file)
         await trio.to_thread.run_sync(os.fsync, file.fileno())
     return hasher.cid(), size, hasher.checksums
+
+
+def write_synced(contents: Mapping[Path, bytes]) -> None:
+    """Write new files and sync them. All are written first, so that they share the disk's work."""
+    for path, data in contents.items():
+        with path.open("wb") as file:
+            file.write(data)
+            file.flush()
+            if sys.platform == "linux":
+                with suppress(OSError):  # This starts the write-back, and does not wait for it.
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    for path in contents:
+        with path.open("rb", buffering=0) as written:
+            os.fsync(written.fileno())
 
 
 def write_in_place(path: Path, data: bytes) -> None:

@@ -19,7 +19,7 @@ from __future__ import annotations
 import errno
 import itertools
 import threading
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 
@@ -28,7 +28,7 @@ from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
 from meshd.host.adapters.blob_check import has_content, read_checked, unreadable_blob
-from meshd.host.adapters.blob_files import hash_file, write_hashed, write_in_place
+from meshd.host.adapters.blob_files import hash_file, write_hashed, write_in_place, write_synced
 from meshd.host.adapters.blob_scan import RELEASED_SUFFIX, restore_small, scan_blobs, scan_partials
 from meshd.host.adapters.disk_space import (
     BLOBS_RESERVE_BYTES,
@@ -470,6 +470,25 @@ class BlobStore:
                 path.unlink()
         return cid
 
+    def put_batch(self, contents: Sequence[bytes]) -> list[Cid]:
+        """Store several small blobs or none, and return their content ids once they are durable.
+
+        This takes fewer syncs than `put`, and less space than `hold`, which keeps second copies.
+
+        Raises:
+            MeshError: An error of `adopt`.
+        """
+        names = list(map(cids.cid_of, contents))
+        blobs = dict(zip(names, contents, strict=True))
+        paths = {cid: self.fresh_path() for cid in blobs}
+        try:
+            write_synced({paths[cid]: data for cid, data in blobs.items()})
+        except OSError as error:
+            _unlink_all(paths.values())
+            raise self._failure(error) from error
+        self._adopt_all([(paths[cid], cid, len(data), None) for cid, data in blobs.items()])
+        return names
+
     async def receive(
         self, chunks: AsyncIterator[bytes], expected: Cid | None = None
     ) -> tuple[Cid, int]:
@@ -545,25 +564,34 @@ class BlobStore:
         Raises:
             MeshError: "blob-too-large", "store-full" or "store-failed".
         """
-        if cid in self._roomless:
-            self.make_room(size)
-        if cid in self._unflushed:
-            self.flush()
-        is_new = not self.has(cid)
+        self._adopt_all([(path, cid, size, checksums)])
+
+    def _adopt_all(self, files: Sequence[tuple[Path, Cid, int, bytes | None]]) -> None:
+        """Adopt several files or none, each given as to `adopt`, with one sync of the folder."""
+        new: dict[Cid, int] = {}
         try:
+            for _, cid, size, _ in files:
+                if cid in self._roomless:
+                    self.make_room(size)
+                if cid in self._unflushed:
+                    self.flush()
             with self._lock:
-                self._drop_partial(cid)
-                if not self.has(cid):
-                    self._make_room(self.ledger.space_for(size), size, written=size)
-                self._install(path, cid, size, checksums)
+                for _, cid, _, _ in files:
+                    self._drop_partial(cid)
+                new = {cid: size for _, cid, size, _ in files if not self.has(cid)}
+                if new:
+                    space = sum(map(self.ledger.space_for, new.values()))
+                    with self.using(*(cid for _, cid, _, _ in files if cid not in new)):
+                        self._make_room(space, sum(new.values()), written=sum(new.values()))
+                for file in files:
+                    self._install(*file)
             fsync_path(self.folder)
         except OSError as error:
-            if is_new:  # Nobody learns of the blob, so nobody would release it.
+            for cid in new:  # Nobody learns of these blobs, so nobody would release them.
                 self._release(cid)
             raise self._failure(error) from error
         finally:
-            with suppress(OSError):
-                path.unlink()
+            _unlink_all(path for path, _, _, _ in files)
 
     # --- verification ---------------------------------------------------------------------------
 
@@ -730,6 +758,12 @@ class BlobStore:
             self.ledger.remove_partial(cid)
             if (partial := self._partials.pop(cid, None)) is not None:
                 partial.drop()
+
+
+def _unlink_all(paths: Iterable[Path]) -> None:
+    for path in paths:
+        with suppress(OSError):
+            path.unlink()
 
 
 def name_file(path: Path) -> tuple[Cid, int]:

@@ -8,7 +8,7 @@ import os
 import signal
 import stat
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -102,6 +102,15 @@ def read_complete(path: Path, version: FileVersion) -> Generator[bytes]:
         raise _unreadable(error.strerror) from None
 
 
+def read_leading(files: Iterable[tuple[Path, FileVersion]]) -> list[bytes]:
+    """Return the contents of small files, up to the first for which `read_complete` fails."""
+    contents = []
+    with suppress(MeshError):
+        for path, version in files:
+            contents.append(b"".join(read_complete(path, version)))
+    return contents
+
+
 def hash_complete(path: Path, version: FileVersion) -> Cid:
     """Return the content id of one version of a file. This fails as `read_complete` does."""
     hasher = Hasher()
@@ -123,6 +132,23 @@ def delete_version(path: Path, version: FileVersion) -> None:
         MeshError: "being-written" if the file has changed or is absent, as it is while its disk is
             not mounted; or "unwritable-file" if it cannot be deleted.
     """
+    _unlink_version(path, version)
+    _sync_folder(path.parent)
+
+
+def delete_versions(files: Iterable[tuple[Path, FileVersion]]) -> set[Path]:
+    """Delete files as `delete_version` does, with one sync per folder, and return those deleted."""
+    deleted = set()
+    for path, version in files:
+        with suppress(MeshError):
+            _unlink_version(path, version)
+            deleted.add(path)
+    for folder in {path.parent for path in deleted}:
+        _sync_folder(folder)
+    return deleted
+
+
+def _unlink_version(path: Path, version: FileVersion) -> None:
     try:
         if FileVersion.of(path.lstat()) != version:
             raise MeshError(BEING_WRITTEN, "it changed after it was read")
@@ -131,8 +157,11 @@ def delete_version(path: Path, version: FileVersion) -> None:
         raise MeshError(BEING_WRITTEN, "it has just been renamed or deleted") from None
     except OSError as error:
         raise _undeletable(error.strerror) from None
+
+
+def _sync_folder(folder: Path) -> None:
     with suppress(OSError):  # Some file systems cannot sync a folder.
-        fsync_path(path.parent)
+        fsync_path(folder)
 
 
 def _check_complete(file: int, version: FileVersion) -> None:

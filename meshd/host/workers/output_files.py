@@ -6,11 +6,13 @@ import shutil
 import tarfile
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import groupby, islice
 from pathlib import Path
+from typing import IO
 
 from meshd.core import RunShard, ShardFinished
 from meshd.core.files import listing_of, output_name
-from meshd.host.adapters.blob_files import hash_file
+from meshd.host.adapters.blob_files import BATCH_FILES_MAX, SMALL_FILE_BYTES, hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.network.files.names import name_fault
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -37,11 +39,8 @@ def store_outputs(
                 message = f"the output is {size} bytes; the limit is {shard.output_bytes_max}"
                 raise MeshError("output-limit", message)
             files.append(_adopt(output_name(shard), output, blobs))
-        for name in _unpacked(archive, shard.options.publish, output) if archive else ():
-            if len(files) >= OUTPUT_FILES_MAX:
-                message = f"a shard can publish {OUTPUT_FILES_MAX:,} files; use more shards"
-                raise MeshError("out-files-limit", message)
-            files.append(_adopt(name, output, blobs))
+        if archive:
+            _store_archive(archive, shard.options.publish, output, blobs, files)
         listing = listing_of(files)
         output.write_bytes(listing)
         listed = _adopt("listing", output, blobs)
@@ -60,21 +59,48 @@ def store_outputs(
     )
 
 
-def _unpacked(archive: Path, folder: str, target: Path) -> Iterator[str]:
-    """Write one file of an archive after another to `target`, and yield the name of each."""
-    with tarfile.open(archive, "r:", encoding="utf-8") as members:
-        for member in members:
-            if not member.isreg() or member.issparse():
-                continue
-            name = f"{folder}/{member.name}"
-            if fault := name_fault(name):
-                message = f"out/ has a file that cannot be published as {name[:300]!r}: {fault}"
-                raise MeshError("bad-file-name", message)
-            data = members.extractfile(member)
-            assert data is not None
-            with target.open("wb") as file:
-                shutil.copyfileobj(data, file)
-            yield name
+def _store_archive(
+    archive: Path, folder: str, spare: Path, blobs: BlobStore, files: list[OutputFile]
+) -> None:
+    """Store the files of an archive in order, and append each to `files` once it is durable.
+
+    Small files are stored in batches, and a large one goes through the path `spare`.
+    """
+    with tarfile.open(archive, "r:", encoding="utf-8") as tar:
+        members = _named_members(tar, folder, OUTPUT_FILES_MAX - len(files))
+        for is_small, group in groupby(members, lambda each: each[1].size <= SMALL_FILE_BYTES):
+            while batch := list(islice(group, BATCH_FILES_MAX if is_small else 1)):
+                if is_small:
+                    cids = blobs.put_batch([_opened(tar, member).read() for _, member in batch])
+                    for (name, member), cid in zip(batch, cids, strict=True):
+                        files.append(OutputFile(name, cid, member.size))
+                else:
+                    [(name, member)] = batch
+                    with spare.open("wb") as file:
+                        shutil.copyfileobj(_opened(tar, member), file)
+                    files.append(_adopt(name, spare, blobs))
+
+
+def _named_members(
+    tar: tarfile.TarFile, folder: str, count_max: int
+) -> Iterator[tuple[str, tarfile.TarInfo]]:
+    """Yield each file of an archive with its published name, or raise MeshError if it has none."""
+    regular = (member for member in tar if member.isreg() and not member.issparse())
+    for count, member in enumerate(regular):
+        name = f"{folder}/{member.name}"
+        if fault := name_fault(name):
+            message = f"out/ has a file that cannot be published as {name[:300]!r}: {fault}"
+            raise MeshError("bad-file-name", message)
+        if count >= count_max:
+            message = f"a shard can publish {OUTPUT_FILES_MAX:,} files; use more shards"
+            raise MeshError("out-files-limit", message)
+        yield name, member
+
+
+def _opened(tar: tarfile.TarFile, member: tarfile.TarInfo) -> IO[bytes]:
+    data = tar.extractfile(member)
+    assert data is not None
+    return data
 
 
 def _adopt(name: str, path: Path, blobs: BlobStore) -> OutputFile:

@@ -385,3 +385,55 @@ async def test_a_moved_file_is_deleted_only_after_its_copy_is_verified(daemon, c
     watch(daemon, camera, move=True)
     await until(lambda: not any(camera.iterdir()))
     assert is_stored(daemon, PICTURE)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("move", [False, True])
+async def test_small_files_are_stored_in_batches_and_keep_their_order(
+    daemon, camera, monkeypatch, move
+):
+    sizes = {"f": 1, "e": 2, "d": 3, "large": 70_000, "c": 4, "b": 5, "back\\slash": 6, "a": 7}
+    for age, (name, size) in enumerate(sizes.items()):
+        (camera / name).write_bytes(bytes(size))
+        os.utime(camera / name, (age, age))
+    batches = []
+    put_batch = daemon.blobs.put_batch
+    monkeypatch.setattr(daemon.blobs, "put_batch", lambda it: batches.append(it) or put_batch(it))
+    watch(daemon, camera, move=move)
+    await until(lambda: pending(daemon) == {"back\\slash": "bad-file-name"})
+    del sizes["back\\slash"]
+    assert list(contents(daemon).items()) == [(name, bytes(size)) for name, size in sizes.items()]
+    assert [list(map(len, batch)) for batch in batches] == [[1, 2, 3], [4, 5]]
+    assert len(list(camera.iterdir())) == (1 if move else 8)
+
+
+@pytest.mark.long
+async def test_a_file_that_the_node_refuses_within_a_batch_stays_and_says_why(daemon, camera):
+    files = daemon.node.files
+    files.backlog_fault = lambda name, size: "its backlog is full" if files.count >= 2 else ""
+    for name in "abcd":
+        take(camera, name, name.encode())
+    watch(daemon, camera, move=True)
+    await until(lambda: pending(daemon) == dict.fromkeys("cd", "standing-full"))
+    assert contents(daemon) == {"a": b"a", "b": b"b"}
+    assert sorted(path.name for path in camera.iterdir()) == ["c", "d"]
+
+
+@pytest.mark.long
+async def test_a_batch_is_moved_only_after_its_commit(daemon, camera, monkeypatch):
+    may_commit = trio.Event()
+    commit = daemon.driver.ports.store.commit
+
+    async def held_commit(rows):
+        await may_commit.wait()
+        await commit(rows)
+
+    monkeypatch.setattr(daemon.driver.ports.store, "commit", held_commit)
+    for name in "ab":
+        take(camera, name, name.encode())
+    watch(daemon, camera, move=True)
+    await until(lambda: len(contents(daemon)) == 2)
+    await trio.sleep(0.1)
+    assert len(list(camera.iterdir())) == len(pending(daemon)) == 2
+    may_commit.set()
+    await until(lambda: not any(camera.iterdir()))
