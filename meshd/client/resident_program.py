@@ -20,7 +20,6 @@ from meshd.client.project.files import project_files
 from meshd.client.text_arguments import as_text
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.entry_point import check_entry_point
-from meshd.host.jobfiles.named_files import collect_files
 from meshd.host.jobfiles.read import ParsedJob, check_job
 from meshd.host.jobfiles.schema import Job, StrPath, StrPaths
 from meshd.host.jobfiles.separate_files import separate_files
@@ -87,7 +86,7 @@ def build_resident(
     if given.get("image"):
         client.machine.require_installation("image")
     parsed = _parse(name, program, _without_excluded(given, warn))
-    entries, faults = collect_files(parsed.folder, parsed.job.file_names)
+    entries, faults = parsed.listings.collect(parsed.folder, parsed.job.file_names)
     if faults:
         raise InputError("unreadable-file", f"the program's files have just changed: {faults[0]}")
     requirements = as_names(given.get("requirements", ()))

@@ -9,7 +9,6 @@ lead to inside the folder.
 from __future__ import annotations
 
 import os
-import shutil
 import stat
 import tarfile
 from collections.abc import Callable, Iterable, Iterator
@@ -147,7 +146,7 @@ def pack(root: Path, entries: Iterable[Entry], target: BinaryIO) -> None:
             raise ArchiveError("bad-folder", f"{name!r} became shorter while it was read")
 
 
-def unpack(source: BinaryIO, target: Path, bytes_max: int) -> list[Entry]:
+def unpack(source: BinaryIO, target: Path, bytes_max: int, *copies: Path) -> list[Entry]:
     """Unpack an untrusted archive into `target`, and return its entries.
 
     No existing file is replaced and no symbolic link below `target` is followed.
@@ -155,16 +154,18 @@ def unpack(source: BinaryIO, target: Path, bytes_max: int) -> list[Entry]:
     Args:
         source: The archive, in a file that supports seeking.
         bytes_max: Maximum total size of the files.
+        copies: Further folders that get the same files, for which the archive is read only once.
 
     Raises:
         ArchiveError: If the archive is malformed, exceeds a limit or cannot be written.
     """
     entries: list[Entry] = []
-    folders = {""}
+    targets = {folder: {""} for folder in (target, *copies)}
     total = 0
     path = "."
     try:
-        target.mkdir(parents=True, exist_ok=True)
+        for folder in targets:
+            folder.mkdir(parents=True, exist_ok=True)
         with tarfile.open(fileobj=source, mode="r:", tarinfo=_Member, encoding="utf-8") as archive:
             for member in archive:
                 entry = _checked(member)
@@ -175,9 +176,11 @@ def unpack(source: BinaryIO, target: Path, bytes_max: int) -> list[Entry]:
                     message = f"the files have more than the limit of {bytes_max:,} bytes"
                     raise ArchiveError("folder-limit", message)
                 path = entry.path
-                _make_folders(target, path if entry.is_folder else path.rpartition("/")[0], folders)
-                if not entry.is_folder:
-                    _write(archive, member, target / path)
+                parent = path if entry.is_folder else path.rpartition("/")[0]
+                for folder, known in targets.items():
+                    _make_folders(folder, parent, known)
+                    if not entry.is_folder:
+                        _write(source, member, f"{folder}/{path}")
             source.seek(archive.offset)
             if source.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
                 raise tarfile.ReadError("it ends early")  # `tarfile` would stop in silence
@@ -202,7 +205,7 @@ class _Member(tarfile.TarInfo):
 
 def _entry(root: Path, path: str, *, follows_links: bool) -> Entry:
     _check_length(path)
-    status = (root / path).lstat()
+    status = os.lstat(f"{root}/{path}")  # A `Path` would cost more than the system call.
     if follows_links and stat.S_ISLNK(status.st_mode):
         check_link(root, path)
         status = (root / path).stat()
@@ -253,9 +256,17 @@ def _make_folders(target: Path, path: str, known: set[str]) -> None:
         _check_count(len(known) - 1)
 
 
-def _write(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
+def _write(source: BinaryIO, member: tarfile.TarInfo, path: str) -> None:
     mode = 0o777 if member.mode & stat.S_IXUSR else 0o666
-    data = archive.extractfile(member)
-    assert data is not None
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        shutil.copyfileobj(data, file)
+    source.seek(member.offset_data)
+    left = member.size
+    file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        while left:
+            if not (data := memoryview(source.read(min(left, 1 << 20)))):
+                raise tarfile.ReadError("it ends early")
+            left -= len(data)
+            while data:
+                data = data[os.write(file, data) :]
+    finally:
+        os.close(file)

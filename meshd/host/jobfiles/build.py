@@ -11,7 +11,7 @@ import msgspec
 
 from meshd.host.jobfiles.content import BlobSet, Content
 from meshd.host.jobfiles.following import following_keys, repeated_stages
-from meshd.host.jobfiles.named_files import ARCHIVE_FILE, archive_of, collect_files, needs_archive
+from meshd.host.jobfiles.named_files import ARCHIVE_FILE, FileListings, archive_of, needs_archive
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
 from meshd.host.jobfiles.published import HeldFile, HeldFileFinder, bounded_warnings, find_published
 from meshd.host.jobfiles.read import ParsedJob, shard_counts
@@ -67,9 +67,9 @@ def build(parsed: ParsedJob, stages: int = 1, find: HeldFileFinder | None = None
     folder = parsed.folder
     blobs = BlobSet()
     if stages > 1:
-        spec = _pipeline(job, folder, blobs, stages)
+        spec = _pipeline(job, folder, blobs, stages, parsed.listings)
     else:
-        spec = _stages(job, folder, blobs, held)
+        spec = _stages(job, folder, blobs, held, parsed.listings)
     if blobs.parts:
         spec["parts"] = blobs.parts
     if (accelerator := job.accelerator.lower().removesuffix("executionprovider")) != CPU:
@@ -134,7 +134,7 @@ def _input_names(
 
 
 def _stages(
-    job: Job, folder: Path, blobs: BlobSet, held: dict[str, list[HeldFile]]
+    job: Job, folder: Path, blobs: BlobSet, held: dict[str, list[HeldFile]], listings: FileListings
 ) -> dict[str, Any]:
     counts = shard_counts(job)
     repeated = repeated_stages(job, counts)
@@ -144,7 +144,8 @@ def _stages(
     for number, (name, count) in enumerate(counts.items()):
         work = job.stages[name] if name else job
         first[name] = len(shards)
-        works.append({"name": name, **_work(work, folder, blobs, _model_of(work, folder))})
+        model = _model_of(work, folder)
+        works.append({"name": name, **_work(work, folder, blobs, model, listings)})
         inputs = held.get(name) or split_inputs(work, count, folder)
         weights = work.weights([data.size if data else 0 for data in inputs])
         for shard, data in enumerate(inputs):
@@ -189,7 +190,9 @@ def _specification(
     }
 
 
-def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, Any]:
+def _pipeline(
+    job: Job, folder: Path, blobs: BlobSet, count: int, listings: FileListings
+) -> dict[str, Any]:
     """Build a job whose model is split into `count` stages, each with one shard per input piece."""
     from meshd.host.jobfiles.onnx_split import split_model  # imports onnx, which only --split needs
 
@@ -210,7 +213,7 @@ def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, A
     shards = []
     for stage, part in enumerate(parts):
         share = job.seconds * (part.flop / flop if flop else 1 / count)
-        work = {"name": f"{stage + 1}/{count}", **_work(job, folder, blobs, part.packed)}
+        work = {"name": f"{stage + 1}/{count}", **_work(job, folder, blobs, part.packed, listings)}
         works.append({**work, "estimate_s": max(1e-3, share)})
         for shard, cid in enumerate(inputs):
             shards.append(
@@ -241,7 +244,7 @@ def _model_of(work: WorkSpec, folder: Path) -> PackedModel | None:
 
 
 def _work(
-    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
+    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None, listings: FileListings
 ) -> dict[str, Any]:
     limits = msgspec.to_builtins(work.limits)
     if work.limits.cores == 1:  # A repeated id must give the job that is stored.
@@ -258,7 +261,7 @@ def _work(
     return {
         "kind": work.kind,
         "model": None if model is None else blobs.add(model.model),
-        "files": _files(work, folder, blobs, model),
+        "files": _files(work, folder, blobs, model, listings),
         "estimate_s": work.seconds,
         "output_bytes": work.output_bytes,
         "limits": limits,
@@ -291,12 +294,12 @@ def _image(work: WorkSpec, folder: Path, blobs: BlobSet) -> dict[str, Any]:
 
 
 def _files(
-    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
+    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None, listings: FileListings
 ) -> list[dict[str, Any]]:
     """Return the `File` records of a stage: one for each file, or one for an archive of all."""
     if model is not None and model.weights.size:  # an ONNX model reads no other files
         return [{"path": WEIGHTS_FILE, "cid": blobs.add(model.weights)}]
-    found, faults = collect_files(folder, work.file_names)
+    found, faults = listings.collect(folder, work.file_names)
     if faults:
         raise InputError("unreadable-file", f"the job's files have just changed: {faults[0]}")
     entries = found.values()

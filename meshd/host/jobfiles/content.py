@@ -182,7 +182,7 @@ def send_range(channel: socket.socket, path: Path, offset: int, size: int) -> It
 
 def _read(path: Path, offset: int, size: int) -> Iterator[bytes]:
     try:
-        with path.open("rb") as file:
+        with path.open("rb", buffering=0) as file:
             file.seek(offset)
             while size and (data := file.read(min(size, READ_BYTES))):
                 size -= len(data)

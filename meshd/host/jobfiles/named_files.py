@@ -6,7 +6,8 @@ import glob
 import os
 import re
 from collections.abc import Callable, Collection, Iterator
-from functools import partial
+from contextlib import suppress
+from functools import cache, partial
 from pathlib import Path, PurePosixPath
 
 from meshd.host.adapters.folder_archive import (
@@ -144,6 +145,13 @@ def collect_files(
     return entries, faults
 
 
+class FileListings:
+    """Collects each list of names only once, for all steps that check and build one job."""
+
+    def __init__(self) -> None:
+        self.collect = cache(collect_files)
+
+
 def fits_file_list(entries: Collection[Entry]) -> bool:
     """Return whether the files are few enough, and their names plain enough, to list in a job."""
     paths = [entry.path for entry in entries if not entry.is_folder]
@@ -175,7 +183,12 @@ def needs_archive(folder: Path, entries: Collection[Entry]) -> bool:
 
 
 def archive_of(folder: Path, entries: Collection[Entry]) -> Content:
-    """Return the archive of files and folders, in which programs are marked as executable."""
+    """Return the archive of files and folders, in which programs are marked as executable.
+
+    Raises:
+        InputError: "unreadable-file" if a file is unreadable, or is no longer as it was listed.
+    """
+    _check_sizes(folder, entries)
     marked = [
         entry._replace(is_executable=True)
         if entry.size and _is_program(folder / entry.path)
@@ -190,6 +203,17 @@ def archive_of(folder: Path, entries: Collection[Entry]) -> Content:
             for piece in archive_pieces(folder, marked)
         )
     )
+
+
+def _check_sizes(folder: Path, entries: Collection[Entry]) -> None:
+    """Raise InputError "unreadable-file" unless each file still has the size of its entry."""
+    for entry in entries:
+        size = None
+        with suppress(OSError):
+            size = os.stat(f"{folder}/{entry.path}").st_size  # noqa: PTH116 (a `Path` is slow)
+        if not entry.is_folder and size != entry.size:
+            message = f"the job's file {entry.path!r} has just changed; finish writing it first"
+            raise InputError("unreadable-file", message)
 
 
 def _name_fault(folder: Path, name: str, path: PurePosixPath) -> str:

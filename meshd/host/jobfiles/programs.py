@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshd.base.names import did_you_mean
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.named_files import collect_files, is_unicode
+from meshd.host.jobfiles.named_files import FileListings, is_unicode
 from meshd.host.jobfiles.schema import Stage, WorkSpec
 
 _BESIDE_INPUTS = re.compile(r"in(/(?!([0-9]+|state)(/|\Z)).+)?", re.DOTALL)
@@ -56,13 +56,13 @@ def program_faults(
             yield "files", f"{program} has Windows line endings and cannot start: save it with LF"
 
 
-def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
+def program_warnings(work: WorkSpec, folder: Path, listings: FileListings) -> Iterator[str]:
     """Yield a warning for each program or file that a command names but a node may not have."""
     if work.kind != "command" or not work.command:
         return
     from meshd.host.workers.child.limits import environment
 
-    files, _ = collect_files(folder, work.file_names)
+    files, _ = listings.collect(folder, work.file_names)
     name = work.arguments[0]
     search_path = str(work.env.get("PATH", environment(folder)["PATH"]))
     unsent = [word for word in _words(work.arguments) if _is_unsent(word, folder, files)]

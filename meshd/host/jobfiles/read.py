@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, TypeVar
@@ -25,7 +25,7 @@ from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.jobfiles.following import following_faults
 from meshd.host.jobfiles.named_files import (
-    collect_files,
+    FileListings,
     expand_inputs,
     expand_wildcards,
     fits_file_list,
@@ -64,6 +64,8 @@ class ParsedJob:
     """The `inputs` of all stages as they were written, before they were expanded."""
     text_warnings: tuple[str, ...] = ()
     """Warnings about how the job's file is written, each with its line."""
+    listings: FileListings = field(default_factory=FileListings, compare=False, repr=False)
+    """The job's files as they were listed for its check, which are the ones that it sends."""
 
     @property
     def warnings(self) -> list[str]:
@@ -71,7 +73,10 @@ class ParsedJob:
         of_programs = [
             line
             for work in self.job.works.values()
-            for line in (*program_warnings(work, self.folder), *placeholder_warnings(work))
+            for line in (
+                *program_warnings(work, self.folder, self.listings),
+                *placeholder_warnings(work),
+            )
         ]
         skipped = skipped_inputs(self.folder, self.input_patterns)
         return [*self.text_warnings, *of_programs, *skipped, *self.region_warnings]
@@ -105,7 +110,7 @@ def read_job(path: Path, shards: int | None = None) -> ParsedJob:
         parsed = check_job(document, path.parent, str(path), name)
     except InputError as error:  # A misplaced key may be the cause.
         raise InputError(error.code, "\n".join([error.message, *warnings])) from None
-    return ParsedJob(parsed.job, parsed.folder, parsed.input_patterns, warnings)
+    return ParsedJob(parsed.job, parsed.folder, parsed.input_patterns, warnings, parsed.listings)
 
 
 def check_job(document: ParsedDocument, folder: Path, source: str, name: str) -> ParsedJob:
@@ -125,6 +130,7 @@ def check_job(document: ParsedDocument, folder: Path, source: str, name: str) ->
     unread = {fault.place for fault in faults}
     faults += [fault for fault in shape_faults(data, Job) if fault.place not in unread]
     job = None
+    listings = FileListings()
     patterns: tuple[str, ...] = ()
     if isinstance(data, dict):
         while more := shape_faults(_without(data, _keys_of(faults)), Job):
@@ -136,13 +142,13 @@ def check_job(document: ParsedDocument, folder: Path, source: str, name: str) ->
             key: _completed(stage, data["stages"][key], folder) for key, stage in job.stages.items()
         }
         job = replace(_completed(job, data, folder), stages=stages)
-        more = list(_job_faults(job, data, folder, known))
+        more = list(_job_faults(job, data, folder, known, listings))
         faults += [fault for fault in more if fault.place not in known]
     if faults or job is None:
         codes = {fault.code or "bad-job-file" for fault in faults}
         code = codes.pop() if len(codes) == 1 else "bad-job-file"
         raise InputError(code, ParsedDocument(data, document.lines, source).report(faults))
-    return ParsedJob(replace(job, name=job.name or name), folder, patterns)
+    return ParsedJob(replace(job, name=job.name or name), folder, patterns, listings=listings)
 
 
 _Work = TypeVar("_Work", bound=WorkSpec)
@@ -191,7 +197,7 @@ _DEPENDS_ON = {"publish_copies": "publish", "tolerance": "verify"}
 
 
 def _job_faults(
-    job: Job, data: dict[str, Any], folder: Path, known: Container[KeyPath]
+    job: Job, data: dict[str, Any], folder: Path, known: Container[KeyPath], listings: FileListings
 ) -> Iterator[KeyFault]:
     """Yield the errors in a job's stages, settings, files and region.
 
@@ -216,7 +222,7 @@ def _job_faults(
                 reason = _absence(folder / file, key)
                 message = f"cannot read the {key.rstrip('s')} {folder / file}: {reason}"
                 yield KeyFault((*place, key), message, "missing-file")
-        faults = [*_file_faults(work, folder)]
+        faults = [*_file_faults(work, folder, listings)]
         keys = data["stages"][name] if job.stages else data
         if work.kind == "onnx" and not any(key in keys for key in ("kind", "model")):
             subject = f"stage {name!r}" if name else "the job"
@@ -438,7 +444,7 @@ def _named_files(work: WorkSpec) -> Iterator[tuple[str, str]]:
         yield from ((key, name) for name in names if name)
 
 
-def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
+def _file_faults(work: WorkSpec, folder: Path, listings: FileListings) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each file that is too large, not as declared, or cannot be sent."""
     input_bytes = 0
     for key, name in _named_files(work):
@@ -462,7 +468,7 @@ def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
     if work.output_bytes > work.limits.output_mb << 20:
         message = f"{work.output_bytes} bytes exceed limits.output_mb = {work.limits.output_mb}"
         yield "output_bytes", message
-    files, faults = collect_files(folder, work.file_names)
+    files, faults = listings.collect(folder, work.file_names)
     yield from (("files", message) for message in faults)
     if work.kind == "onnx" and not fits_file_list(files.values()):
         yield "files", f"a model may have at most {FILES_MAX} files, with plain names"

@@ -28,6 +28,7 @@ from meshd.core import RunShard, ShardFinished
 from meshd.core.shortage import Shortage
 from meshd.host.workers.child import command, limits
 from meshd.host.workers.child.answers import take_answers
+from meshd.host.workers.child.kept_files import KEPT_S, KeptFiles
 from meshd.host.workers.child.out_files import (
     names_in_work,
     pack_out_files,
@@ -103,7 +104,11 @@ def main() -> None:
     threading.Thread(target=_read_stdin, args=(assignments, control), daemon=True).start()
     run = partial(run_staged, worker.run, files=files) if is_confined else worker.run
     while True:
-        task = assignments.get()
+        try:
+            task = assignments.get(timeout=KEPT_S if worker.kept else None)
+        except queue.Empty:
+            worker.clear_leftovers()
+            continue
         _send(stdout, *(_run_batch(task, run, worker) if task.batch else [run(task)]))
 
 
@@ -159,9 +164,12 @@ class Worker:
         self._control = control or command.Control(lambda _port: None)
         self._run_folder = RunFolder(scratch / RUN_FOLDER)
         self._files = files
+        self.kept: KeptFiles | None = None
+        """The job's files that the latest run has left in place for the next one, if any."""
 
     def clear_leftovers(self) -> None:
-        """Remove the files that a program of a killed worker has made hard to delete."""
+        """Remove kept files, and those that a killed worker's program has made hard to delete."""
+        self.kept = None
         self._run_folder.clear()
 
     def has_side_outputs(self) -> bool:
@@ -198,6 +206,8 @@ class Worker:
         blobs = ShardBlobs(
             assignment.files, shard.options.parts, self._files, assignment.contents or {}
         )
+        if self.kept and not (self.kept.are_for(shard) and self.kept.are_unchanged()):
+            self.clear_leftovers()
         begun = time.perf_counter_ns()
         self._control.peak_bytes = None
         try:
@@ -225,7 +235,9 @@ class Worker:
         except MemoryError:
             finished = ShardFinished(shard.run, *limits.out_of_memory(shard.memory_bytes))
         finished = replace(finished, wall_ns=time.perf_counter_ns() - begun)
-        self._run_folder.clear()
+        if self.kept and not (finished.code == "ok" and self.kept.look_unchanged()):
+            self.kept = None
+        self._run_folder.clear(self.kept.tops if self.kept else ())
         return finished
 
     def _run_model(self, assignment: Assignment, blobs: ShardBlobs) -> ShardFinished:
@@ -263,7 +275,10 @@ class Worker:
         shard = assignment.shard
         folder = self._run_folder
         is_command = shard.kind == "command"
-        folder.prepare(shard, blobs)
+        folder.place_inputs(shard, blobs)
+        if self.kept is None:
+            folder.place_files(shard, blobs)
+            self.kept = folder.record_files(shard)
         prepared = names_in_work(folder) if is_command else set()
         if assignment.confinement is not None and assignment.confinement.image is not None:
             prepared |= assignment.confinement.image.provided_names()

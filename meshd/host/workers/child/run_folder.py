@@ -18,6 +18,7 @@ from meshd.core import RunShard
 from meshd.core.files import UPSTREAM_MISSING
 from meshd.host.adapters.file_copy import COPY_BYTES, append_file, append_reflink
 from meshd.host.adapters.folder_archive import ArchiveError, unpack
+from meshd.host.workers.child.kept_files import KeptFiles
 from meshd.host.workers.child.passing_errors import raise_if_passing
 from meshd.host.workers.child.shard_blobs import ShardBlobs
 from protocols.errors import MeshError
@@ -105,6 +106,11 @@ class RunFolder:
 
     def prepare(self, shard: RunShard, blobs: ShardBlobs) -> None:
         """Copy the shard's inputs, checkpoint and files here, so the program may modify them."""
+        self.place_inputs(shard, blobs)
+        self.place_files(shard, blobs)
+
+    def place_inputs(self, shard: RunShard, blobs: ShardBlobs) -> None:
+        """Create the standard folders, and copy the shard's inputs and checkpoint here."""
         for name in RESERVED_NAMES:
             if not os.access(f"{self.work}/{name}", os.F_OK):
                 self.work.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -118,9 +124,15 @@ class RunFolder:
                 blobs.copy([cid], self.work / "in" / str(number))
         if shard.state is not None:
             blobs.copy([shard.state], self.work / "in" / "state")
+
+    def place_files(self, shard: RunShard, blobs: ShardBlobs) -> None:
+        """Copy the job's files into `files/` and, for a command, beside it too."""
+        copies = [self.work] if shard.kind == "command" else []
         for path, cid in shard.files:
             if path in shard.options.archives:
-                self._unpack(blobs.whole(cid, self.folder), is_command=shard.kind == "command")
+                archive = blobs.whole(cid, self.folder)
+                with archive.open("rb") as source:
+                    unpack(source, self.work / "files", archive.stat().st_size, *copies)
                 continue
             file = blobs.copy([cid], self.work / "files" / path)
             if shard.kind != "command":
@@ -130,6 +142,16 @@ class RunFolder:
             top = path.partition("/")[0]
             if top not in RESERVED_NAMES or (top == "in" and shard.options.image):
                 _duplicate(file, self.work / path)
+
+    def record_files(self, shard: RunShard) -> KeptFiles | None:
+        """Record the files that were just placed, if they are worth keeping for another shard."""
+        if not shard.options.archives:
+            return None
+        sent = list((self.work / "files").iterdir())
+        if any(path.name in RESERVED_NAMES for path in sent):  # They lie among a run's own files.
+            return None
+        beside = [path for path in self.work.iterdir() if path.name not in RESERVED_NAMES]
+        return KeptFiles.record(shard, map(str, sent + beside), str(self.folder))
 
     def unpack_passed(self, shard: RunShard, blobs: ShardBlobs, taken: Container[str]) -> None:
         """Unpack the files of earlier shards.
@@ -160,16 +182,14 @@ class RunFolder:
             message = f"the files of earlier stages cannot be unpacked: {error.message}"
             raise MeshError(UPSTREAM_MISSING, message) from error
 
-    def _unpack(self, archive: Path, *, is_command: bool) -> None:
-        """Unpack an archive of the job's files into `files/` and, for a command, beside it too."""
-        for target in (self.work / "files", *[self.work] * is_command):
-            with archive.open("rb") as source:
-                unpack(source, target, bytes_max=archive.stat().st_size)
+    def clear(self, spared: Container[str] = ()) -> None:
+        """Delete the run's files. The standard folders stay, since removing one can take 4 ms.
 
-    def clear(self) -> None:
-        """Delete the run's files. The standard folders stay, since removing one can take 4 ms."""
+        Args:
+            spared: The paths of entries of the standard folders that stay too.
+        """
         try:
-            _clear(str(self.folder), {"work": {name: {} for name in RESERVED_NAMES}})
+            _clear(str(self.folder), {"work": {name: {} for name in RESERVED_NAMES}}, spared)
         except (OSError, RecursionError):
             # Links that stayed in place could redirect the files of the next run.
             with contextlib.suppress(OSError):
@@ -223,18 +243,20 @@ def text_end(
     return "" if "\0" in text or 10 * text.count("\ufffd") > len(text) else text
 
 
-def _clear(folder: str, kept: dict[str, Any]) -> None:
+def _clear(folder: str, kept: dict[str, Any], spared: Container[str] = ()) -> None:
     """Empty `folder`, keeping the tree of subfolders in `kept` unless their modes have changed."""
     for entry in list(os.scandir(folder)):
+        if entry.path in spared:
+            continue
         mode = entry.stat(follow_symlinks=False).st_mode
         if entry.name in kept and mode & ~stat.S_ISGID == stat.S_IFDIR | 0o700:
-            _clear(entry.path, kept[entry.name])
+            _clear(entry.path, kept[entry.name], spared)
         elif stat.S_ISDIR(mode):
             Path(entry).chmod(0o700)
             _clear(entry.path, {})
             Path(entry).rmdir()
         else:
-            Path(entry).unlink()
+            os.unlink(entry)  # noqa: PTH108 (a `Path` costs as much as the system call)
 
 
 def is_program(path: Path) -> bool:
@@ -242,7 +264,7 @@ def is_program(path: Path) -> bool:
 
     The content decides because jobs carry no file modes, which release 0.1.0 would reject.
     """
-    with path.open("rb") as file:
+    with path.open("rb", buffering=0) as file:
         return file.read(4).startswith(_PROGRAM_HEADS)
 
 
