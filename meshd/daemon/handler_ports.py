@@ -63,6 +63,9 @@ class HandlerBlobPort(BlobPort, Protocol):
     def put(self, data: bytes) -> Cid:
         """Store a complete blob and return its content id."""
 
+    def put_batch(self, contents: Sequence[bytes]) -> list[Cid]:
+        """Store several small blobs or none, and return their content ids."""
+
     async def receive(
         self, chunks: AsyncIterator[bytes], expected: Cid | None = None
     ) -> tuple[Cid, int]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
@@ -141,6 +141,11 @@ class MemoryBlobStore:
         self._blobs[cid] = blob
         self.ledger.add(cid, len(blob), has_copy=has_copy)
         return cid
+
+    def put_batch(self, contents: Sequence[bytes]) -> list[Cid]:
+        """Store several small blobs or none, and return their content ids."""
+        self.prepare({cid_of(data): len(data) for data in contents})
+        return list(map(self.put, contents))
 
     async def receive(
         self, chunks: AsyncIterator[bytes], expected: Cid | None = None
