@@ -78,6 +78,7 @@ def _measure(group: str, tree: Path) -> tuple[list[Result], list[str]]:
             "PYTHONPATH": f"{tree}{os.pathsep}{ROOT}",
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
             "MESHD_HOME": f"{folder}/a",
+            "PYTHONDONTWRITEBYTECODE": "",  # Every command would otherwise compile its modules.
         }
         command = [sys.executable, "-m", "tests.bench.features.trial", GROUPS[group], group]
         output = subprocess.check_output(command, cwd=folder, env=environment)
