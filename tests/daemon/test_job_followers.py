@@ -104,6 +104,19 @@ async def test_following_a_log_takes_no_snapshot_of_the_shards(
     assert len(snapshots) <= 3  # The ledger takes one when the job ends.
 
 
+async def test_a_listing_takes_no_snapshot_of_the_jobs_that_it_leaves_out(
+    group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a = await group.up("a", Config(name="a", allow_command=True, slots=1))
+    names = [await submit(a, "sleep", "60") for _ in range(5)]
+    snapshots = []
+    view = ActiveJob.view
+    monkeypatch.setattr(ActiveJob, "view", lambda job: snapshots.append(job.name) or view(job))
+    assert [each.job for each in await a.api.jobs.all(ListJobsRequest(limit=2))] == names[:2:-1]
+    assert await a.api.jobs.all(ListJobsRequest(status="failed")) == []
+    assert snapshots == names[:2:-1]
+
+
 async def test_a_long_listing_lets_other_tasks_run(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:

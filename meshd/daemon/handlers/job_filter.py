@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from meshd.daemon.api.schema.jobs import JobSummary, ListJobsRequest
 from meshd.orbits.sky.timescale import parse_time
 from meshd.scheduler.jobs.coordinator.stubs import JobStub
-from meshd.scheduler.jobs.states import JobStatus
+from meshd.scheduler.jobs.states import JobRow, JobStatus
 from protocols.errors import InputError
 from protocols.types import Instant
 
@@ -41,6 +41,15 @@ class JobFilter:
             is_time = re.match(r"[+-]|[0-9]{4}-", request.since)
             since = parse_time(request.since if is_time else f"-{request.since}", now)
         return cls(statuses, request.name, request.user, since)
+
+    @property
+    def admits_ended(self) -> bool:
+        """Whether any job that has ended can pass, as all archived ones have."""
+        return set(self.statuses) != {JobStatus.RUNNING.value}
+
+    def admits_state(self, row: JobRow) -> bool:
+        """Return whether a job passes the filters of status and time, which need no summary."""
+        return self._admits_state(row.status, row.submitted_at)
 
     def admits(self, job: JobSummary, submitted_at: Instant) -> bool:
         """Return whether the latest attempt at a job passes all filters."""
