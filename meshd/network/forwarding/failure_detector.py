@@ -49,6 +49,12 @@ _SLOW_BEATS = 10
 _DELAYS_MAX = 8
 """Number of recent samples whose minimum is taken as the delay of a link."""
 
+_BUSY_SAMPLES = _DELAYS_MAX // 2
+"""Number of heartbeats that correct the rough delay of a handshake even on a busy link.
+
+They do not fill the window of samples, so a queue that holds them up is not reported as a delay.
+"""
+
 _PROBE_BEATS = 5
 """Minimum spacing, in heartbeat intervals, of delay probes from the end that was dialled."""
 
@@ -69,6 +75,8 @@ class HandshakeResult(NamedTuple):
     """One-way delay of the link, as half the round-trip time of the handshake."""
     queue_ns: Duration = 0
     """Worst-case queueing delay: the time to drain full send queues at the contact's data rate."""
+    is_rough: bool = False
+    """Whether `delay_ns` includes the time that two daemons needed for the handshake."""
 
 
 @dataclass(slots=True)
@@ -91,6 +99,10 @@ class _Watch:
     delay probe.
     """
     delays: deque[Duration] = field(default_factory=lambda: deque(maxlen=_DELAYS_MAX))
+    samples_left: int = 0
+    """Number of heartbeats that are still to be sent even if the link is busy."""
+    sample_at: Instant = 0
+    """Earliest time of the next of those heartbeats."""
 
 
 class FailureDetector:
@@ -116,11 +128,14 @@ class FailureDetector:
         """Start monitoring a link whose handshake has completed.
 
         The end that dialled has the shorter idle timeout, so normally only that end sends
-        heartbeats. One exchange proves liveness to both ends.
+        heartbeats. One exchange proves liveness to both ends. A rough delay is also sampled while
+        the link is busy, because routes would otherwise avoid the link until it falls silent.
         """
         if self._heartbeat_ns:
             quiet_ns = self._heartbeat_ns if handshake.dialled else self._heartbeat_ns * 5 // 4
-            self._watches[link] = _Watch(now, quiet_ns, handshake.delay_ns, handshake.queue_ns)
+            watch = _Watch(now, quiet_ns, handshake.delay_ns, handshake.queue_ns)
+            watch.samples_left = _BUSY_SAMPLES if handshake.is_rough else 0
+            self._watches[link] = watch
             self._liveness.on_heard(link)
             self._set_deadline()
 
@@ -215,6 +230,10 @@ class FailureDetector:
             if watch.multiplier < self._local_health.multiplier:
                 watch.multiplier = self._local_health.multiplier
             if self._next_at(link) > now:
+                if watch.samples_left and now >= watch.sample_at:
+                    watch.samples_left -= 1
+                    watch.sample_at = now + self._heartbeat_ns // 2
+                    heartbeats.append(link)
                 continue
             watch.is_probed = True
             if self._liveness.on_heartbeat_due(link):

@@ -8,6 +8,7 @@ import msgspec
 
 from meshd.core import Effect, LinkReady, Note, RenewalOffered, SendFrame
 from meshd.core.trust.trust import RenewableExpiry
+from meshd.network.forwarding.failure_detector import DELAY_STEP_NS
 from meshd.network.forwarding.lanes import FLIGHT_BYTES_MAX
 from meshd.orbits.contacts.link_policy import function_digests
 from meshd.routing.router import Router
@@ -58,11 +59,21 @@ class Neighbour(msgspec.Struct, frozen=True, gc=False):
     is_unforeseen: bool = False
     """Whether the two ends have different skies, and only one of them predicts this pass."""
 
+    @property
+    def joins_daemons(self) -> bool:
+        """Whether this is a standing link to a standalone daemon, so that its delay is noisy."""
+        return self.standing and self.instance is not None
+
     def ready_signal(self) -> LinkReady:
-        """Return the signal that this link is in use, with its latest measurements."""
+        """Return the signal that this link is in use, with its latest measurements.
+
+        A noisy delay is rounded up to the smallest change that is reported. Two links of a local
+        network could otherwise seem faster than one, and a third node would relay the traffic.
+        """
+        delay_ns = max(self.delay_ns, DELAY_STEP_NS) if self.joins_daemons else self.delay_ns
         is_planned = not (self.standing or self.is_unforeseen)
         budget = budget_in(self.features)
-        return LinkReady(self.link, self.node, is_planned, self.delay_ns, self.thin_bps, budget)
+        return LinkReady(self.link, self.node, is_planned, delay_ns, self.thin_bps, budget)
 
 
 def are_two_daemons(one: Neighbour, other: Neighbour) -> bool:

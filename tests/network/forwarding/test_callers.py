@@ -21,7 +21,7 @@ from meshd.core import (
 from meshd.network.forwarding.callers import CALLERS_MAX, Callers
 from meshd.network.forwarding.neighbours import Neighbours
 from protocols.link import Heartbeat, Instance
-from protocols.types import SECOND, LinkId, NodeId
+from protocols.types import MILLISECOND, SECOND, LinkId, NodeId
 from tests.core.trust.trust_policies import open_trust
 from tests.network.forwarding.neighbours_harness import FINISH, L1, L2, A, B, NeighboursHarness
 
@@ -79,7 +79,8 @@ def test_a_caller_that_has_disconnected_is_forgotten() -> None:
 def test_the_callers_own_link_stays_when_both_ends_have_dialled() -> None:
     b = node_b(ROW)
     link_up(b, L1, "one", dialled=True)
-    assert link_up(b, L2, "one")[-2:] == [CloseLink(L1, "disconnected"), LinkReady(L2, A, False, 0)]
+    ready = LinkReady(L2, A, False, MILLISECOND)
+    assert link_up(b, L2, "one")[-2:] == [CloseLink(L1, "disconnected"), ready]
 
 
 def test_only_a_later_answer_on_the_first_link_proves_a_copy() -> None:

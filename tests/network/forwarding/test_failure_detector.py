@@ -204,3 +204,18 @@ def test_the_end_of_an_overload_shortens_only_the_next_silence() -> None:
     assert detector.next_deadline() == T0 + 4_802 * MILLISECOND
     detector.on_frame(L1, T0 + 4 * SECOND)
     assert until_silent(detector)[1] == T0 + 6 * SECOND + 10 * MILLISECOND
+
+
+@pytest.mark.parametrize(("is_rough", "count"), [(True, 4), (False, 0)])
+def test_only_a_rough_delay_is_sampled_on_a_busy_link(is_rough: bool, count: int) -> None:
+    """The samples wait in a queue here, which must not be reported as the link's delay."""
+    detector = FailureDetector(HEARTBEAT_NS, LocalHealth())
+    detector.begin(L1, T0, DIALLED._replace(is_rough=is_rough))
+    sent = 0
+    for now in range(T0, T0 + 30 * SECOND, SECOND // 10):
+        detector.on_frame(L1, now)
+        for link in detector.poll(now)[0]:
+            sent += 1
+            detector.on_heartbeat_reply(link, now, now + 90 * MILLISECOND)
+    assert sent == count
+    assert detector.changed_delay_ns(L1, DIALLED.delay_ns) is None
