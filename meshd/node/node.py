@@ -325,7 +325,7 @@ class Node:
             me, router, cluster, self.neighbours, encryption, _peek_seed(rng)
         )
         self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(router, cluster))
-        self.blobs = Blobs(context)
+        self.blobs = Blobs(context, is_standalone=config.instance is not None)
         self.files = PublishedFiles(
             me, cluster, self.blobs, config.store_bytes, config.file_retention
         )
