@@ -11,6 +11,7 @@ ARGS ?=
 BASE ?=
 SUBJECTS ?=
 PREFIX ?= ~/.local
+PARTS ?= all
 PYTHON ?=
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -44,8 +45,8 @@ $(READY): requirements.lock pyproject.toml
 	$(INSTALLER) editable "$(VENV)" requirements.lock
 	touch $(RUNNABLE) $(READY)
 
-install: ## Put meshd and meshsim into PREFIX/bin (~/.local), in an environment of their own
-	$(INSTALLER) install "$(PREFIX)"
+install: ## Put meshd and meshsim into PREFIX/bin (~/.local), in an environment of their own (PARTS=node is smaller)
+	$(INSTALLER) install "$(PREFIX)" "$(PARTS)"
 
 uninstall: ## Remove what make install put into PREFIX; the daemons' homes are kept
 	$(INSTALLER) uninstall "$(PREFIX)"
@@ -132,11 +133,21 @@ long: setup ## Run what CI leaves out; resumes after Ctrl-C (ARGS=--list shows t
 	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.long $(ARGS)
 
 PIN := UV_PYTHON_DOWNLOADS=never UV_SYSTEM_CERTS=1 $(BIN)/uv pip compile --quiet --universal \
-  --generate-hashes --no-header --no-annotate --python-version 3.11 pyproject.toml
+  --generate-hashes --no-header --no-annotate --python-version 3.11
+# These packages run ONNX and WebAssembly. They are the part `runtimes` of `make install`.
+RUNTIMES := flatbuffers ml-dtypes onnx onnxruntime wasmtime
+# A node also does without these: plots, simulations, and the parts of libp2p that meshd disables.
+NOT_ON_NODES := contourpy cycler fonttools kiwisolver matplotlib networkx pillow pyparsing \
+  python-dateutil time-machine markdown-it-py mdurl pygments aioquic charset-normalizer grpcio \
+  httpcore httpx ifaddr mypy-protobuf pylsqpack pyopenssl requests service-identity \
+  types-protobuf types-requests urllib3 zeroconf
 
-lock: $(READY) ## Pin the dependencies of pyproject.toml again, with and without the developers' tools
-	$(PIN) --extra dev -o requirements.lock
-	$(PIN) --constraints requirements.lock -o install.lock
+lock: $(READY) ## Pin the dependencies of pyproject.toml again: for developers, users and satellites
+	$(PIN) pyproject.toml --extra dev -o requirements.lock
+	$(PIN) pyproject.toml --constraints requirements.lock -o install.lock
+	$(PIN) pyproject.toml --constraints install.lock -o node.lock \
+	  $(addprefix --no-emit-package=,$(RUNTIMES) $(NOT_ON_NODES))
+	printf '%s\n' $(RUNTIMES) | $(PIN) - --no-deps --constraints install.lock -o runtimes.lock
 
 clean: ## Remove .venv and all caches
 	rm -rf build tests/interop/node_modules meshd/dashboard/web/node_modules .venv .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

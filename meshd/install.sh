@@ -3,7 +3,9 @@
 # checkout, and it works in any POSIX shell.
 #
 #   install.sh editable VENV LOCK  adds this checkout, and the packages that LOCK pins, to VENV
-#   install.sh install PREFIX      meshd and meshsim in PREFIX/bin, in an environment of their own
+#   install.sh install PREFIX PARTS
+#                                  meshd and meshsim in PREFIX/bin, in an environment of their own;
+#                                  PARTS is "all", "node" or "node runtimes"
 #   install.sh uninstall PREFIX    removes what `install` created
 #
 # The variable PYTHON selects the interpreter. By default `find_python` chooses one.
@@ -76,7 +78,7 @@ find_python() {
 make_environment() {
   [ -z "$PYTHON" ] || is_suitable "$PYTHON" ensurepip ||
     fail "PYTHON=$PYTHON is not a Python 3.11 to 3.14 with its venv module"
-  if [ -n "$PYTHON" ] || ! is_suitable "$env/bin/python" pip; then
+  if [ -n "$PYTHON" ] || ! is_suitable "$env/bin/python" ensurepip; then
     find_python
     echo "Making $env with $("$python" --version)"
     python=$("$python" -c 'import sys; print(sys._base_executable)')
@@ -86,6 +88,7 @@ make_environment() {
     "$python" -m venv "$env"
   fi
   echo "Installing what $1 pins"
+  is_suitable "$env/bin/python" pip || "$env/bin/python" -m ensurepip >/dev/null
   add_uv "$env"
   add --require-hashes -r "$1"
   # Release 0.1.0 was a distribution called meshd, with the same files as meshd-orbit.
@@ -117,19 +120,57 @@ editable() {
   wait
 }
 
+# Removes from $env what no node uses: pip, since uv stands in, tests, headers and parts of packages.
+trim() (
+  "$env/bin/uv" pip uninstall --quiet --python "$env/bin/python" pip setuptools
+  cd "$env"/lib/python*/site-packages
+  find Crypto llvmlite netaddr numba numpy scipy skyfield trio \( -name tests -o -name _tests \
+    -o -name SelfTest -o -name '*.pyi' -o -name '*.pxd' -o -name '*.[ach]' \) -prune -exec rm -r {} +
+  for part in cluster fftpack interpolate io ndimage odr signal stats; do rm -rf "scipy/$part"; done
+  rm -rf numba/cuda numpy/distutils examples netaddr/eui/*.txt netaddr/eui/*.idx
+)
+
+# Compiles the kernels. Of the bytecode, it writes only that of the modules that a daemon imports.
+compile_for_node() {
+  PYTHONDONTWRITEBYTECODE=1 "$env/bin/python" -P -m meshd.host.adapters.compiler
+  PYTHONDONTWRITEBYTECODE='' "$env/bin/python" -P -c '
+import meshd.host.adapters.libp2p.slim_import as slim; slim.import_libp2p()
+import meshd.daemon.up, meshd.queries.warm_up as warm_up; warm_up.load_compiled()'
+}
+
 install() {
+  parts=${2:-all}
+  case $parts in
+  all) lock=install.lock ;;
+  node | 'node runtimes') lock=node.lock ;;
+  *) fail "PARTS must be all, node or 'node runtimes', not '$parts'" ;;
+  esac
   locate "$1"
   if ! mkdir -p "$prefix/bin" "$env" || [ ! -w "$prefix/bin" ] || [ ! -w "$env" ]; then
     fail "cannot write to $prefix; name a folder of yours: make install PREFIX=..."
   fi
-  make_environment install.lock
-  export UV_COMPILE_BYTECODE=1
-  add .
-  "$env/bin/python" -P -m meshd.host.adapters.compiler
+  # An upgrade keeps the packages that the user has added. A change of the parts starts anew.
+  if [ -f "$env/pyvenv.cfg" ] && [ "$(cat "$env/parts" 2>/dev/null || echo all)" != "$parts" ]; then
+    PYTHON=${PYTHON:-$env/bin/python}
+  fi
+  [ "$parts" = all ] || export UV_NO_CACHE=1 # the cache would hold every package once more
+  make_environment "$lock"
+  echo "$parts" >"$env/parts"
+  [ "$parts" != 'node runtimes' ] || add --require-hashes -r runtimes.lock
+  if [ "$parts" = all ]; then
+    export UV_COMPILE_BYTECODE=1
+    add .
+    "$env/bin/python" -P -m meshd.host.adapters.compiler
+  else
+    add .
+    trim
+    compile_for_node
+  fi
   for command in meshd meshsim; do
     ln -sf "$env/bin/$command" "$prefix/bin/$command"
   done
-  echo "Installed meshd and meshsim in $prefix/bin. Try: meshd demo --open"
+  [ "$parts" = all ] && first='meshd demo --open' || first='meshd up'
+  echo "Installed meshd and meshsim in $prefix/bin. Try: $first"
   is_same_file "$(command -v meshd)" "$prefix/bin/meshd" ||
     echo "First put them on your PATH: export PATH=\"$prefix/bin:\$PATH\""
 }
@@ -146,7 +187,7 @@ uninstall() {
 
 case $1 in
 editable) editable "$2" "$3" ;;
-install) install "$2" ;;
+install) install "$2" "$3" ;;
 uninstall) uninstall "$2" ;;
-*) fail 'usage: install.sh editable VENV LOCK | install PREFIX | uninstall PREFIX' ;;
+*) fail 'usage: install.sh editable VENV LOCK | install PREFIX PARTS | uninstall PREFIX' ;;
 esac

@@ -18,7 +18,7 @@ RUN echo 'meshd:x:10001:10001::/var/lib/meshd:/usr/sbin/nologin' >>/etc/passwd \
  && install -d -m 755 /var/lib /srv \
  && install -d -m 700 -o 10001 -g 10001 /var/lib/meshd /srv/mesh
 USER 10001:10001
-# On a different processor, the routing kernels are recompiled once and cached in the volume.
+# On a processor without AVX2, the routing kernels are recompiled once and cached in the volume.
 ENV MESHD_HOME=/var/lib/meshd MESHD_LISTEN=/ip4/0.0.0.0/tcp/4001 NUMBA_CACHE_DIR=/var/lib/meshd/kernels
 VOLUME /var/lib/meshd
 EXPOSE 4001

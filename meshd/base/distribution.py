@@ -2,19 +2,34 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import shutil
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from importlib.util import find_spec
 
-from protocols.errors import MeshError
+from protocols.errors import InputError, MeshError
 
 DISTRIBUTION = "meshd-orbit"
 """The distribution name. It differs from the import name, as `meshd` on PyPI is another project."""
 
 RUNTIME_PACKAGES = {"onnx": "onnxruntime", "wasm": "wasmtime"}
 """The package that runs each kind of work. Commands need none."""
+
+OPTIONAL_MODULES = {
+    **{name: name for name in ("matplotlib", "networkx", "onnx", "onnxruntime", "wasmtime")},
+    "PIL": "pillow",
+    "fontTools": "fonttools",
+    "ml_dtypes": "ml-dtypes",
+    "time_machine": "time-machine",
+}
+"""The modules that meshd imports but a satellite's installation lacks, each with its package."""
+
+SIMULATOR_MODULES = ("matplotlib", "networkx", "time_machine")
+"""Those of the `OPTIONAL_MODULES` that most simulations need."""
 
 LIMITED_PACKAGES = {
     "biscuit-python": ("biscuit_auth", "tokens cannot be issued or checked"),
@@ -76,6 +91,41 @@ def missing_runtime(kind: str) -> MeshError:
     package = RUNTIME_PACKAGES[kind]
     message = f"work of kind {kind!r} needs the package {package}; install it with: "
     return MeshError("missing-extra", message + install_command(package))
+
+
+def missing_part(needed_by: str, *modules: str) -> InputError:
+    """Return the error to raise if some of the `OPTIONAL_MODULES` are needed, but not installed."""
+    from importlib.metadata import requires
+
+    ranges = {re.split(r"[^\w-]", each)[0]: each for each in (requires(DISTRIBUTION) or ())[::-1]}
+    packages = sorted({OPTIONAL_MODULES[name] for name in modules})
+    command = install_command(*(ranges[name] for name in packages))
+    message = f"{needed_by} needs {', '.join(packages)}, which this installation lacks"
+    return InputError("missing-extra", f"{message}; run: {command}")
+
+
+def require_part(needed_by: str, module: str) -> None:
+    """Raise the error of `missing_part` unless a module is installed, without importing it."""
+    if find_spec(module) is None:
+        raise missing_part(needed_by, module)
+
+
+@contextmanager
+def explaining_missing_parts(*also_needed: str, needed_by: str = "this command") -> Iterator[None]:
+    """Turn a failed import of one of the `OPTIONAL_MODULES` into the error "missing-extra".
+
+    Its command also installs those modules of `also_needed` that are missing.
+    """
+    try:
+        yield
+    except (ModuleNotFoundError, ExceptionGroup) as error:
+        cause: BaseException = error
+        while isinstance(cause, ExceptionGroup):
+            cause = cause.exceptions[0]
+        if not isinstance(cause, ModuleNotFoundError) or cause.name not in OPTIONAL_MODULES:
+            raise
+        others = (name for name in also_needed if not find_spec(name))
+        raise missing_part(needed_by, cause.name, *others) from None
 
 
 def missing_models_extra() -> MeshError:

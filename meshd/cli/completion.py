@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from meshd.cli.private_typer import get_completion_script
+from meshd.cli.private_typer import completion_script
 from meshd.host.adapters.terminal import print_bytes
 
 Shell = Annotated[
@@ -18,10 +18,11 @@ Shell = Annotated[
 def completion(shell: Shell) -> None:
     """Print the tab completion script for a shell.
 
-    The script completes commands and options, and the nodes, jobs, services, models and blobs that
-    the daemon knows. To enable it in bash, add this to ~/.bashrc: eval "$(meshd completion bash)"
+    The script completes the commands and options of meshd and meshsim, and the nodes, jobs,
+    services, models and blobs that the daemon knows. To enable it in bash, add this to ~/.bashrc:
+    eval "$(meshd completion bash)"
 
     Example: meshd completion fish | source
     """
-    script = get_completion_script(prog_name="meshd", complete_var="_MESHD_COMPLETE", shell=shell)
-    print_bytes(f"{script}\n".encode())
+    for program in ("meshd", "meshsim"):
+        print_bytes(f"{completion_script(program, shell)}\n".encode())

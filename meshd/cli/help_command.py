@@ -21,11 +21,10 @@ def help_(context: typer.Context, words: Words = None) -> None:
 
     Example: meshd help job run
     """
-    app = build_app()
     if words:
-        app([*words, "--help"], prog_name="meshd", standalone_mode=False)
+        build_app(*words[:2])([*words, "--help"], prog_name="meshd", standalone_mode=False)
         return
-    program: Any = typer.main.get_command(app)
+    program: Any = typer.main.get_command(build_app(only_lists=True))
     commands = {
         f"{word} {verb}".strip(): command
         for word, group in program.commands.items()

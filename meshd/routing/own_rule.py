@@ -12,6 +12,7 @@ Nobody can foresee what those instances will choose, so predictions use the buil
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -22,6 +23,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from meshd.base.distribution import require_part
 from meshd.base.intake.functions import UserFunction
 from meshd.orbits.contacts.plan import WHOLE, Contact, ContactPlan
 from meshd.orbits.contacts.policies.own import is_site
@@ -424,10 +426,13 @@ def check_rule(plan: ContactPlan, nodes: Collection[str] | None = None) -> Conta
     Raises:
         InputError: "bad-function" if the rule fails, returns an invalid value, or gives different
             paths when a second copy is asked for the same routes. A function is asked in
-            reverse order, and a class in the same order and with the same seed.
+            reverse order, and a class in the same order and with the same seed. The code is
+            "missing-extra" if the rule needs a package that this installation lacks.
     """
     if plan.routing is None:
         return plan
+    if re.search(r"(?m)^[^#\n]*\bview(\.planned)?\.graph\b", plan.routing.source):
+        require_part(str(plan.routing), "networkx")  # The trials may not reach that line.
     occupied = set(plan.names if nodes is None else nodes)
     vacant = frozenset(site for site, name in enumerate(plan.names) if name not in occupied)
     overlay = Overlay(vacant, vacant=vacant)

@@ -1,121 +1,111 @@
-"""The `meshsim` command line: registers the commands, which live in this package's modules."""
+"""The `meshsim` command line: registers the commands, which live in this package's modules.
+
+As in `meshd.cli`, a command's module is imported only when that command runs.
+"""
 
 from __future__ import annotations
 
 import sys
-from typing import Any, ClassVar
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Any
 
 import typer
 
-from meshd.cli import MeshCommand, SectionedGroup, program_options
-from meshd.host.adapters.compiler import compile_kernels
+from meshd.base.distribution import SIMULATOR_MODULES, explaining_missing_parts
+from meshd.cli import MeshCommand, Program, SectionedGroup
+from meshd.cli.output import INTERRUPTED, USAGE
 from meshd.host.adapters.standard_output import checked_stdout
-from meshd.host.adapters.terminal import print_status
 from protocols.errors import MeshError
-from sim.cli import (
-    compare,
-    crossvalidate,
-    emulate,
-    fleet,
-    grade,
-    history,
-    judge,
-    paper,
-    path,
-    plot,
-    replay,
-    run,
-    scenarios,
-    size,
-    swarm,
-    sweep,
-    terminals,
-    trace,
-    traffic,
-    transfer,
-    validate,
-    view,
-)
-from sim.cli.output import EXIT_INTERRUPTED, EXIT_USAGE, refuse
 
-app = typer.Typer(
-    name="meshsim",
-    help="Run and analyse experiments on a simulated satellite network.",
-    no_args_is_help=True,
-    add_completion=False,
-    context_settings={"help_option_names": ["-h", "--help"]},
-    pretty_exceptions_enable=False,
-    rich_markup_mode=None,
-)
+SECTIONS = {
+    "Run experiments": (
+        *("run.run", "sweep.sweep", "size.size"),
+        *("emulate.emulate", "judge.judge", "grade.grade"),
+    ),
+    "Study a constellation": (
+        *("fleet.fleet", "traffic.traffic", "terminals.terminals"),
+        *("transfer.transfer", "path.path", "path.readback"),
+    ),
+    "Look at a run": ("view.view", "plot.plot"),
+    "Read results": ("compare.compare_", "trace.trace", "paper.figure"),
+    "Validate the model": (
+        *("validate.validate", "crossvalidate.crossvalidate"),
+        *("paper.reproduce", "paper.field"),
+    ),
+    "Find bugs": ("swarm.swarm", "swarm.shrink", "history.history", "replay.replay"),
+    "Look up": ("scenarios.ls", "scenarios.metrics", "terminals.rain"),
+}
+"""The commands by their heading in the help, each as "module.function"."""
+
+_COMPILED_AHEAD = ("sweep", "size", "emulate", "judge", "grade", "field", "swarm")
+"""The commands that start worker processes, or whose results depend on real time."""
+
+_WITHOUT_KERNELS = ("compare", "trace", "figure", "ls", "metrics", "rain")
+"""The commands that seldom or never call a kernel, and so need not import Numba."""
 
 
 class _Simulating(MeshCommand):
-    """A command that first compiles the numba kernels, once for all its worker processes."""
+    """A command that calls Numba kernels, and compiles them either ahead or on demand."""
 
     def invoke(self, ctx: Any) -> Any:
-        compile_kernels(lambda line: print_status(f"meshsim: {line}"))
+        from meshd.host.adapters.compiler import compile_kernels, compile_on_demand
+        from sim.cli.output import print_notice
+
+        (compile_kernels if self.name in _COMPILED_AHEAD else compile_on_demand)(print_notice)
         return super().invoke(ctx)
 
 
 class _Sections(SectionedGroup):
     """The top-level command group, whose help lists the commands under section headings."""
 
-    sections: ClassVar[dict[str, tuple[str, ...]]] = {}
+    sections = SECTIONS
     described = None
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the chosen command. If it raises a `MeshError`, print it and exit with status 2."""
-        try:
+        with _reporting_errors():
             return super().invoke(ctx)
-        except MeshError as error:
-            refuse(error)
 
 
-for section, kind, commands in (
-    (
-        "Run experiments",
-        _Simulating,
-        (run.run, sweep.sweep, size.size, emulate.emulate, judge.judge, grade.grade),
-    ),
-    (
-        "Study a constellation",
-        _Simulating,
-        (
-            fleet.fleet,
-            traffic.traffic,
-            terminals.terminals,
-            transfer.transfer,
-            path.path,
-            path.readback,
-        ),
-    ),
-    ("Look at a run", _Simulating, (view.view, plot.plot)),
-    ("Read results", MeshCommand, (compare.compare_, trace.trace, paper.figure)),
-    (
-        "Validate the model",
-        _Simulating,
-        (validate.validate, crossvalidate.crossvalidate, paper.reproduce, paper.field),
-    ),
-    ("Find bugs", _Simulating, (swarm.swarm, swarm.shrink, history.history, replay.replay)),
-    ("Look up", MeshCommand, (scenarios.ls, scenarios.metrics, terminals.rain)),
-):
-    _Sections.sections[section] = tuple(command.__name__.rstrip("_") for command in commands)
-    for command in commands:
-        # A command with very many options keeps the rest of its help text in a constant.
-        details = getattr(
-            sys.modules[command.__module__], f"{command.__name__.upper()}_DETAILS", None
-        )
-        text = details and f"{command.__doc__}\n\n{details}"
-        app.command(command.__name__.rstrip("_"), cls=kind, help=text)(command)
+@contextmanager
+def _reporting_errors() -> Iterator[None]:
+    """Print a `MeshError` or the lack of a package, and exit with status 2."""
+    try:
+        with explaining_missing_parts(*SIMULATOR_MODULES):
+            yield
+    except MeshError as error:
+        from sim.cli.output import refuse
+
+        refuse(error)
 
 
-app.callback(cls=_Sections)(program_options)
+PROGRAM = Program(
+    "meshsim",
+    "Run and analyse experiments on a simulated satellite network.",
+    __name__,
+    _Sections,
+    class_of=lambda name: MeshCommand if name in _WITHOUT_KERNELS else _Simulating,
+)
+"""The commands of `meshsim`."""
 
 
-@checked_stdout(EXIT_USAGE)
+@cache
+def __getattr__(name: str) -> typer.Typer:
+    """Build the complete application on first access to `sim.cli.app`."""
+    if name != "app":
+        raise AttributeError(name)
+    return PROGRAM.build()
+
+
+@checked_stdout(USAGE)
 def main() -> None:
     """Run `meshsim` with the arguments of this process. Ctrl-C exits with status 130."""
     try:
-        app()
+        with _reporting_errors():
+            app = PROGRAM.app_for_process()
+        app(prog_name="meshsim")
+    except typer.Exit as ending:
+        sys.exit(ending.exit_code)
     except KeyboardInterrupt:
-        sys.exit(EXIT_INTERRUPTED)
+        sys.exit(INTERRUPTED)

@@ -45,6 +45,10 @@ def interrupted(error: KeyboardInterrupt, hint: str = "") -> NoReturn:
     fail(f"interrupted{hint}", EXIT_INTERRUPTED)
 
 
+def print_notice(line: str) -> None:
+    print_status(f"meshsim: {line}")
+
+
 def print_warnings(lines: Iterable[str]) -> None:
     print_status(*(f"meshsim: warning: {line}" for line in lines))
 

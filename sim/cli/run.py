@@ -18,6 +18,7 @@ import typer
 from meshd.base.intake.functions import is_function_name, output_to_stderr
 from meshd.cli.output import Json, print_fields, print_table
 from meshd.host.adapters.access_files import BUNDLED
+from meshd.host.adapters.compiler import compile_kernels
 from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError, MeshError
@@ -28,6 +29,7 @@ from sim.cli.output import (
     EXIT_USAGE,
     fail,
     interrupted,
+    print_notice,
     print_verdict,
     print_warnings,
 )
@@ -159,6 +161,8 @@ def run(
         drivers = _drivers(document.scenario, driver, speed)
         document = drawn_for(in_full(document) if driver == "all" else document, seed)
         folders = {} if no_out else _folders(document.scenario.name, overrides, drivers, seed, out)
+        if drivers != ("heap",):
+            compile_kernels(print_notice)  # Compiling later would delay the daemons' timers.
         if drivers == ("emulator",):
             return run_programs(document, overrides, seed, folders.get("emulator"), json)
         real = _real_options(processes, speed, folders.get("real"))

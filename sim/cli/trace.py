@@ -9,11 +9,12 @@ from typing import Annotated
 import msgspec
 import typer
 
-from meshd.host.adapters.compiler import compile_kernels
+from meshd.host.adapters.compiler import compile_on_demand
 from meshd.host.adapters.terminal import print_line, print_status
 from meshd.orbits.sky import parse_duration
 from protocols.errors import InputError
 from sim.cli.options import RunCode
+from sim.cli.output import print_notice
 from sim.cli.progress import run_progress
 from sim.experiment import run_experiment
 from sim.outcomes.outcome import UNREPEATABLE, Outcome
@@ -98,7 +99,7 @@ def _record_trace(folder: Path, run_code: bool) -> None:
     check_writable(folder)
     mode: Mode = "flows" if run.record.mode == "flows" else "full"
     print_status(f"meshsim: {folder} has no trace yet: the run is repeated in the mode {mode}")
-    compile_kernels(lambda line: print_status(f"meshsim: {line}"))
+    compile_on_demand(print_notice)
     script = Path(run.record.asked.script).name
     scenario = msgspec.structs.replace(run.record.asked, script=script, mode=mode)
     document = ScenarioFile(folder / RESULT_FILE, "\n", scenario)

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-import pytest
+import sys
 
+import pytest
+from typer.testing import CliRunner
+
+import meshd.cli
+import sim.cli
 from meshd.base import distribution
+from protocols.errors import InputError
 
 PYTHON = "'/my env/python'"
 
@@ -25,3 +31,20 @@ def test_the_command_uses_the_installer_that_exists(modules, program, command, m
         patch.setattr("sys.executable", "/my env/python")
         advice = distribution.install_command("magika", "joblib>=1.5")
     assert advice == f"{command} magika 'joblib>=1.5'"
+
+
+def test_a_missing_part_is_explained_with_its_range_and_other_errors_pass() -> None:
+    missing = ExceptionGroup("", [ModuleNotFoundError(name="time_machine")])
+    advice = "needs time-machine, .* install 'time-machine~="
+    with pytest.raises(InputError, match=advice), distribution.explaining_missing_parts("trio"):
+        raise missing
+    with pytest.raises(ModuleNotFoundError), distribution.explaining_missing_parts():
+        raise ModuleNotFoundError(name="mine")
+
+
+def test_meshsim_explains_a_missing_part(monkeypatch) -> None:
+    app = sim.cli.app
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    monkeypatch.setattr(meshd.cli.MeshCommand, "invoke", lambda *_: __import__("matplotlib"))
+    result = CliRunner().invoke(app, ["ls"])
+    assert result.exit_code == 2 and result.output.endswith("[missing-extra]\n")

@@ -2,26 +2,58 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
 import pytest
-from typer.testing import CliRunner
+from typer.main import get_command
 
-from meshd.cli import build_app, build_overview
+import meshd.cli
+import sim.cli
 
 
-def test_the_overview_is_the_help_of_the_whole_program():
-    apps = (build_overview(), build_app())
-    short, whole = (CliRunner().invoke(app, ["--help"], terminal_width=200).output for app in apps)
-    assert "Run a demo" in whole
-    assert short == whole
+def summaries(command) -> dict:
+    members = getattr(command, "commands", {})
+    return {name: (each.get_short_help_str(999), summaries(each)) for name, each in members.items()}
+
+
+@pytest.mark.parametrize("cli", [meshd.cli, sim.cli])
+def test_the_overview_describes_each_command_as_its_function_does(cli):
+    listed = summaries(get_command(cli.PROGRAM.build(only_lists=True)))
+    assert listed == summaries(get_command(cli.app))
+    assert all(summary for summary, _ in listed.values())
 
 
 @pytest.mark.long
-def test_the_help_imports_no_command():
-    code = "import atexit, sys, meshd.cli; atexit.register(lambda: print(*sys.modules))"
-    line = [sys.executable, "-c", f"{code}; meshd.cli.main()", "--help"]
-    modules = subprocess.run(line, capture_output=True, text=True, check=True).stdout.split()
-    assert "meshd.cli" in modules
-    assert not {"meshd.cli.job", "meshd.cli.status", "numpy", "trio"} & set(modules)
+@pytest.mark.parametrize(
+    ("shell", "line", "printed", "imported"),
+    [
+        ("", "meshd --help", "Run a demo", ""),
+        ("", "meshd job -h", "Submit a job file", ""),
+        ("", "meshsim --help", "Run one scenario", ""),
+        ("bash", "meshd job l", "logs", ""),
+        ("zsh", "meshd backu", '"backup":"', ""),
+        ("fish", "meshd job ls --js", "--json", "meshd.cli.job_ls"),
+        ("bash", "meshsim sw", "swarm", ""),
+    ],
+)
+def test_help_and_completion_import_only_the_command_in_question(shell, line, printed, imported):
+    program, *words = line.split()
+    package = {"meshd": "meshd.cli", "meshsim": "sim.cli"}[program]
+    asked = {
+        f"_{program.upper()}_COMPLETE": f"complete_{shell}",
+        "COMP_WORDS": line,
+        "COMP_CWORD": str(len(words)),
+        "_TYPER_COMPLETE_ARGS": line,
+        "_TYPER_COMPLETE_FISH_ACTION": "get-args",
+    }
+    code = f"import atexit, sys, {package}; atexit.register(lambda: print('', *sys.modules))"
+    command = [sys.executable, "-c", f"{code}; {package}.main()", *([] if shell else words)]
+    environment = os.environ | (asked if shell else {})
+    out = subprocess.run(
+        command, env=environment, capture_output=True, text=True, check=True
+    ).stdout
+    assert printed in out
+    heavy = {"meshd.cli.job_ls", "meshd.cli.job_run", "meshd.cli.backup", "numpy", "trio"}
+    assert heavy & set(out.split()) == set(imported.split())

@@ -596,7 +596,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "List the served models with `meshd model ls`.",
         ),
         "missing-extra": (
-            "ONNX models need onnxruntime, and language models also need the `models` extra.",
+            "A package is missing, such as the `models` extra or one that a node's install omits.",
             "Run the install command in the message.",
         ),
         "hub-unreachable": ("The model hub does not respond.", "Retry, or name a local folder."),

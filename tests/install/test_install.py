@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from meshd.base.distribution import installed_version
+from meshd.base.distribution import OPTIONAL_MODULES, installed_version
 from meshd.examples import DIGITS
 from meshd.orbits.kernels.cache import cache_folder
 from tests import patience
@@ -252,3 +252,19 @@ def test_users_get_the_versions_that_the_tests_run_with() -> None:
         for name in ("install.lock", "requirements.lock")
     )
     assert "fastecdsa==4.0.0" in users and users < developers
+
+
+def test_the_parts_pin_what_the_complete_lock_pins() -> None:
+    whole, node, runtimes = (
+        set(re.split(r"\n(?=\w)", (ROOT / f"{name}.lock").read_text().strip()))
+        for name in ("install", "node", "runtimes")
+    )
+    assert node | runtimes < whole and not node & runtimes
+    left_out = {entry.partition("==")[0] for entry in whole - node}
+    assert left_out >= set(OPTIONAL_MODULES.values())
+
+
+def test_unknown_parts_are_refused_before_anything_is_installed(tmp_path: Path) -> None:
+    command = ["make", "install", "PARTS=nodes", f"PREFIX={tmp_path}"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode and "PARTS must be" in done.stderr and not any(tmp_path.iterdir())

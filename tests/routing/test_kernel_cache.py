@@ -73,16 +73,48 @@ def test_a_change_in_any_kernel_invalidates_the_cache(sources: Path) -> None:
     assert is_compiled_anew() and not cache.is_warm()
 
 
-def test_the_cache_of_another_processor_is_left_alone(
+def test_processors_share_a_cache_unless_one_could_not_run_its_code(
     sources: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert is_compiled_anew()
-    cache.mark_warm()
-    with monkeypatch.context() as elsewhere:
-        elsewhere.setattr(cache.binding, "get_host_cpu_name", lambda: "another")
+    def folder_of(name: str, features: set[str]) -> Path | None:
+        monkeypatch.setattr(cache.binding, "get_host_cpu_name", lambda: name)
+        monkeypatch.setattr(cache, "_host_features", lambda: ",".join(features))
         cache.cache_folder.cache_clear()
-        assert not cache.is_warm() and cache.cached_kernels() == set()
-    assert not is_compiled_anew()
+        return cache.cache_folder()
+
+    modern = folder_of("haswell", cache._X86_64_V3)
+    assert folder_of("znver4", cache._X86_64_V3 | {"+avx512f"}) == modern
+    assert folder_of("ivybridge", cache._X86_64_V3 - {"+avx2"} | {"-avx2"}) != modern
+    assert cache.target_processor() == ("generic", "")
+    assert folder_of("nehalem", {"+sse4.2"}) == folder_of("unknown", set())
+
+
+@pytest.mark.long
+def test_machine_code_is_for_the_target_and_not_for_the_host(tmp_path: Path) -> None:
+    """The vectors of this loop would be 256 or 512 bits wide on most x86 hosts."""
+    code = (
+        "import os; os.environ['NUMBA_CACHE_DIR'] = '.'\n"
+        "import numpy, meshd.orbits.kernels.cache as cache\n"
+        "cache._host_features = str\n"
+        "from meshd.orbits.kernels import kernel\n"
+        "add = kernel(lambda a: a + a); add(numpy.ones(99))\n"
+        "print(*add.dispatcher.inspect_asm().values())"
+    )
+    assembly = run_python(tmp_path, code)
+    assert "add" in assembly and "%ymm" not in assembly and "%zmm" not in assembly
+
+
+def test_on_demand_only_a_called_kernel_is_compiled_and_reported(
+    sources: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kernels.Kernel, "first_tier", None)
+    monkeypatch.setattr(compiler, "_start_in_background", lambda *_, **__: pytest.fail("started"))
+    lines: list[str] = []
+    compiler.compile_on_demand(lines.append)
+    compiler.prepare_kernels(lines.append)
+    assert [is_compiled_anew(), is_compiled_anew()] == [True, False]
+    assert lines == ["compiling the kernel test_kernel_cache.double, only once"]
+    assert cache.cached_kernels() == {"test_kernel_cache.double"} and not cache.is_warm()
 
 
 @pytest.mark.long

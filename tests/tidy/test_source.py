@@ -28,6 +28,7 @@ TOP_LEVEL = {
     *(".ci", ".github", ".gitignore", "LICENSE", "Makefile"),
     *("CHANGELOG.md", "CONTRIBUTING.md", "README.md"),
     *("docs", "install.lock", "meshd", "protocols", "pyproject.toml", "requirements.lock"),
+    *("node.lock", "runtimes.lock"),
     *("sim", "tests"),
 }
 
@@ -48,7 +49,14 @@ def test_at_most_five_state_machines_may_be_longer() -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["requirements.lock", "install.lock", "tests/interop/package-lock.json"]
+    "name",
+    [
+        "requirements.lock",
+        "install.lock",
+        "node.lock",
+        "runtimes.lock",
+        "tests/interop/package-lock.json",
+    ],
 )
 def test_lock_names_no_place(name: str) -> None:
     assert list(rules.urls((ROOT / name).read_text())) == []

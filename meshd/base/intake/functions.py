@@ -20,6 +20,7 @@ from random import Random
 from types import ModuleType
 from typing import Any, Literal, TypeGuard
 
+from meshd.base.distribution import OPTIONAL_MODULES, missing_part
 from meshd.base.escaping import for_terminal
 from meshd.base.intake.module_state import ModuleState
 from meshd.base.names import did_you_mean
@@ -219,6 +220,8 @@ class UserFunction:
                 yield
             self._warn_of_state()
         except (Exception, SystemExit) as error:
+            if isinstance(error, ModuleNotFoundError) and error.name in OPTIONAL_MODULES:
+                raise missing_part(str(self), error.name) from None
             frames = traceback.extract_tb(error.__traceback__)
             lines = [frame.lineno for frame in frames if frame.filename == self.file]
             what = f"{type(error).__name__}: {error}"

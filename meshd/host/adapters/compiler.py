@@ -3,7 +3,8 @@
 The installation compiles ahead by running `python -m meshd.host.adapters.compiler`. With
 `--lattice`, that also compiles the kernels of the link policy `lattice`. A daemon waits for the
 compiler too, so that compilation delays no timer. A short command does not wait: it interprets the
-kernels (`meshd/orbits/kernels/interpreter.py`) while a child process fills the cache.
+kernels (`meshd/orbits/kernels/interpreter.py`) while a child process fills the cache. A simulation
+compiles only the kernels that it calls.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -68,18 +70,24 @@ def compile_kernels(report: Callable[[str], None]) -> None:
     Kernel.first_tier = None
     if is_warm():
         return
-    if cache_folder() is None:
-        report(
-            "warning: every start compiles the kernels, since no cache can be written to "
-            f"{' or '.join(map(str, cache_roots()))}; set NUMBA_CACHE_DIR to a writable folder"
-        )
-    report("compiling the kernels for this processor: about half a minute of CPU time")
+    _warn_without_cache(report)
+    report("compiling the kernels: about half a minute of CPU time")
     with _progress(report), _in_foreground(None, report):
         if cache_folder() is not None and not is_warm():
             with _children(_HALVES if usable_cores() > 1 else [[warm_up.compile_all]]):
                 pass
         _complete(None)
     report("the kernels are compiled")
+
+
+def compile_on_demand(report: Callable[[str], None]) -> None:
+    """Let this process compile only the kernels that it calls, and report each one.
+
+    This suits a command that has no deadline, and no worker processes that would repeat the work.
+    """
+    if not is_warm():
+        _warn_without_cache(report)
+        Kernel.first_tier = _OnDemand(0.0, partial(_announce, report), time.thread_time)
 
 
 def compile_lattice_kernels(report: Callable[[str], None]) -> None:
@@ -109,16 +117,12 @@ def prepare_kernels(
         budget_s: Ignored if an earlier call has already given this process a budget. If it is
             infinite, the child compiles the demo's searches before it lowers its priority.
     """
-
-    def announce(kernel: Kernel) -> None:
-        if kernel.name not in cached_kernels(kernel.package):
-            report(f"compiling the kernel {kernel.name} for this processor, only once")
-
-    if is_warm(package):
+    if is_warm(package) or isinstance(Kernel.first_tier, _OnDemand):
         return
     if cache_folder(package) is None:
         (compile_lattice_kernels if package else compile_kernels)(report)
         return
+    announce = partial(_announce, report)
     Kernel.first_tier = Kernel.first_tier or KernelInterpreter(budget_s, announce, time.thread_time)
     if _start_in_background(package, is_urgent=budget_s == math.inf):
         report("compiling the kernels in the background, once; until then, commands are slower")
@@ -132,6 +136,23 @@ def compile_demo_kernels(report: Callable[[str], None]) -> None:
     prepare_kernels(report, budget_s=math.inf)  # compiling would block the daemons' event loop
     if is_warm():
         warm_up.compile_for_demo()
+
+
+class _OnDemand(KernelInterpreter):
+    """The first tier of `compile_on_demand`, beside which no background compiler starts."""
+
+
+def _announce(report: Callable[[str], None], kernel: Kernel) -> None:
+    if kernel.name not in cached_kernels(kernel.package):
+        report(f"compiling the kernel {kernel.name}, only once")
+
+
+def _warn_without_cache(report: Callable[[str], None]) -> None:
+    if cache_folder() is None:
+        report(
+            "warning: every start compiles the kernels, since no cache can be written to "
+            f"{' or '.join(map(str, cache_roots()))}; set NUMBA_CACHE_DIR to a writable folder"
+        )
 
 
 def _complete(package: Path | None) -> None:
@@ -148,7 +169,7 @@ def _complete(package: Path | None) -> None:
 @contextmanager
 def _compiling_lattice(report: Callable[[str], None]) -> Iterator[None]:
     """Compile the kernels of the lattice beside the body, and wait for them at its end."""
-    report("compiling the lattice kernels for this processor: about 10 s of CPU time, only once")
+    report("compiling the lattice kernels: about 10 s of CPU time, only once")
     can_cache = cache_folder(PACKAGE) is not None
     if not can_cache:
         report("warning: they cannot be cached; set NUMBA_CACHE_DIR to a writable folder")

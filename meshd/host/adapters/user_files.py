@@ -12,6 +12,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
+from meshd.base.distribution import explaining_missing_parts
 from meshd.base.intake.functions import (
     UserFunction,
     functions_in,
@@ -167,13 +168,14 @@ def _with_embedded_map(point: Point, folder: Path) -> str:
 
     path = folder / Path(point.map_file).expanduser()
     data = _read_only_member(path, FILE_BYTES_MAX)
-    try:
-        if data.startswith(PNG_SIGNATURE):
-            obstructions = parse_picture(data)
-        else:
-            obstructions = parse_response(_settings_of(data, path))
-    except InputError as error:
-        raise InputError("bad-obstruction-map", f"{path}: {error.message}") from None
+    with explaining_missing_parts(needed_by=f"the obstruction map {path}"):
+        try:
+            if data.startswith(PNG_SIGNATURE):
+                obstructions = parse_picture(data)
+            else:
+                obstructions = parse_response(_settings_of(data, path))
+        except InputError as error:
+            raise InputError("bad-obstruction-map", f"{path}: {error.message}") from None
     return str(point._replace(obstruction_map=obstructions.to_text()))
 
 

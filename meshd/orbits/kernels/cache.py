@@ -23,7 +23,7 @@ from typing import Any
 
 import numba
 from llvmlite import binding  # type: ignore[import-untyped]
-from numba.core import compiler, serialize
+from numba.core import codegen, compiler, serialize
 from numba.core.caching import NullCache
 from numba.misc import appdirs
 
@@ -36,9 +36,16 @@ _COMPLETE = "complete"
 _SUFFIX = ".code"
 """File name extension of a kernel's cached machine code."""
 
+_X86_64_V3 = {
+    *("+cx16", "+popcnt", "+sahf", "+sse3", "+sse4.1", "+sse4.2", "+ssse3"),
+    *("+avx", "+avx2", "+bmi", "+bmi2", "+f16c", "+fma", "+lzcnt", "+movbe", "+xsave"),
+}
+"""The features that the x86-64 psABI requires for this level, as LLVM names them."""
+
 # Numba has no type annotations for these names.
 _config: Any = numba.config
 _dumps: Any = serialize.dumps
+_host_features: Any = codegen.get_host_cpu_features
 _rebuild: Any = compiler.CompileResult._rebuild
 _user_cache: Any = appdirs.user_cache_dir
 
@@ -108,7 +115,7 @@ def cached_kernels(package: Path | None = None) -> set[str]:
 
 
 def is_warm(package: Path | None = None) -> bool:
-    """Return whether all kernels are cached on disk for the current sources and this CPU."""
+    """Return whether all kernels are cached on disk for the current sources."""
     folder = cache_folder(package)
     return folder is not None and _is_complete(folder)
 
@@ -118,6 +125,16 @@ def mark_warm(package: Path | None = None) -> None:
     if folder := cache_folder(package):
         with suppress(OSError):
             (folder / _COMPLETE).touch()
+
+
+def target_processor() -> tuple[str, str]:
+    """Return LLVM's name and features of the processor for which the kernels are compiled.
+
+    By default it is a standard level of the architecture, so that machines can share one cache.
+    That is x86-64-v3 where it runs, since `next_hops.py` is 1.6 times as fast with AVX2.
+    """
+    has_v3 = set(_host_features().split(",")) >= _X86_64_V3
+    return _config.CPU_NAME or ("x86-64-v3" if has_v3 else "generic"), _config.CPU_FEATURES or ""
 
 
 def _is_complete(folder: Path) -> bool:
@@ -137,18 +154,12 @@ def _can_write(folder: Path) -> bool:
 
 
 def _fingerprint(package: Path | None) -> str:
-    """Return the cache key: a hash of the kernel sources, the compiler and the CPU.
-
-    The CPU is included because different machines may share a disk or an image.
-    """
+    """Return the cache key: a hash of the kernel sources, the compiler and the target."""
     folders = (_SOURCES, package) if package else (_SOURCES,)
     sources = [path.read_bytes() for folder in folders for path in sorted(folder.glob("*.py"))]
-    processor = [binding.get_process_triple(), binding.get_host_cpu_name()]
-    with suppress(RuntimeError):  # LLVM cannot detect CPU features on every system
-        processor.append(binding.get_host_cpu_features().flatten())
-    settings = (_config.CPU_NAME, _config.CPU_FEATURES, _config.ENABLE_AVX, _config.BOUNDSCHECK)
+    settings = (binding.get_process_triple(), target_processor(), _config.BOUNDSCHECK)
     versions = (numba.__version__, sys.implementation.cache_tag)
-    return _digest(repr((sources, processor, settings, versions)))
+    return _digest(repr((sources, settings, versions)))
 
 
 def _digest(text: str) -> str:

@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from numba import njit, types
-from numba.core.codegen import JITCodeLibrary
+from numba.core.codegen import JITCodeLibrary, JITCPUCodegen
 from numba.core.compiler import Compiler
 from numba.core.registry import CPUDispatcher
 
-from meshd.orbits.kernels.cache import KernelCache
+from meshd.orbits.kernels.cache import KernelCache, target_processor
 
 _OPTIONS = {"nogil": True, "fastmath": False, "error_model": "numpy", "no_cfunc_wrapper": True}
 """Numba's options for every kernel. None is called through a C function pointer."""
@@ -71,10 +72,26 @@ class _Pipeline(Compiler):
         state: Any = self.state
         state.flags.no_compile = state.flags.no_cpython_wrapper
         create: Any = _LinkedLibrary if state.flags.no_compile else _Library
-        state.library = create(state.targetctx.codegen(), func.__qualname__)
+        state.library = create(_codegen(), func.__qualname__)
         state.library.enable_object_caching()
         inherited: Any = super()
         return inherited.compile_extra(func)
+
+
+class _PortableCodegen(JITCPUCodegen):
+    """A code generator for `target_processor`. Other users of Numba keep the host's processor."""
+
+    def _get_host_cpu_name(self) -> str:
+        return target_processor()[0]
+
+    def _get_host_cpu_features(self) -> str:
+        return target_processor()[1]
+
+
+@cache
+def _codegen() -> Any:
+    create: Callable[..., Any] = _PortableCodegen
+    return create("meshd.kernels")
 
 
 class _Library(JITCodeLibrary):
