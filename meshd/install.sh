@@ -78,7 +78,7 @@ find_python() {
 make_environment() {
   [ -z "$PYTHON" ] || is_suitable "$PYTHON" ensurepip ||
     fail "PYTHON=$PYTHON is not a Python 3.11 to 3.14 with its venv module"
-  if [ -n "$PYTHON" ] || ! is_suitable "$env/bin/python" ensurepip; then
+  if [ -n "$PYTHON" ] || ! is_suitable "$env/bin/python" pip; then
     find_python
     echo "Making $env with $("$python" --version)"
     python=$("$python" -c 'import sys; print(sys._base_executable)')
@@ -88,7 +88,6 @@ make_environment() {
     "$python" -m venv "$env"
   fi
   echo "Installing what $1 pins"
-  is_suitable "$env/bin/python" pip || "$env/bin/python" -m ensurepip >/dev/null
   add_uv "$env"
   add --require-hashes -r "$1"
   # Release 0.1.0 was a distribution called meshd, with the same files as meshd-orbit.
@@ -150,8 +149,9 @@ install() {
     fail "cannot write to $prefix; name a folder of yours: make install PREFIX=..."
   fi
   # An upgrade keeps the packages that the user has added. A change of the parts starts anew.
-  if [ -f "$env/pyvenv.cfg" ] && [ "$(cat "$env/parts" 2>/dev/null || echo all)" != "$parts" ]; then
-    PYTHON=${PYTHON:-$env/bin/python}
+  if is_suitable "$env/bin/python" ensurepip; then
+    is_suitable "$env/bin/python" pip || "$env/bin/python" -m ensurepip >/dev/null # see `trim`
+    [ "$(cat "$env/parts" 2>/dev/null || echo all)" = "$parts" ] || PYTHON=${PYTHON:-$env/bin/python}
   fi
   [ "$parts" = all ] || export UV_NO_CACHE=1 # the cache would hold every package once more
   make_environment "$lock"

@@ -28,9 +28,6 @@ OPTIONAL_MODULES = {
 }
 """The modules that meshd imports but a satellite's installation lacks, each with its package."""
 
-SIMULATOR_MODULES = ("matplotlib", "networkx", "time_machine")
-"""Those of the `OPTIONAL_MODULES` that most simulations need."""
-
 LIMITED_PACKAGES = {
     "biscuit-python": ("biscuit_auth", "tokens cannot be issued or checked"),
     "coincurve": ("coincurve", "libp2p peers with secp256k1 keys are refused"),
@@ -104,18 +101,15 @@ def missing_part(needed_by: str, *modules: str) -> InputError:
     return InputError("missing-extra", f"{message}; run: {command}")
 
 
-def require_part(needed_by: str, module: str) -> None:
-    """Raise the error of `missing_part` unless a module is installed, without importing it."""
-    if find_spec(module) is None:
-        raise missing_part(needed_by, module)
+def require_parts(needed_by: str, *modules: str) -> None:
+    """Raise the error of `missing_part` unless some modules are installed. It imports none."""
+    if missing := [name for name in modules if not find_spec(name)]:
+        raise missing_part(needed_by, *missing)
 
 
 @contextmanager
-def explaining_missing_parts(*also_needed: str, needed_by: str = "this command") -> Iterator[None]:
-    """Turn a failed import of one of the `OPTIONAL_MODULES` into the error "missing-extra".
-
-    Its command also installs those modules of `also_needed` that are missing.
-    """
+def explaining_missing_parts(needed_by: str = "this command") -> Iterator[None]:
+    """Turn a failed import of one of the `OPTIONAL_MODULES` into the error "missing-extra"."""
     try:
         yield
     except (ModuleNotFoundError, ExceptionGroup) as error:
@@ -124,8 +118,7 @@ def explaining_missing_parts(*also_needed: str, needed_by: str = "this command")
             cause = cause.exceptions[0]
         if not isinstance(cause, ModuleNotFoundError) or cause.name not in OPTIONAL_MODULES:
             raise
-        others = (name for name in also_needed if not find_spec(name))
-        raise missing_part(needed_by, cause.name, *others) from None
+        raise missing_part(needed_by, cause.name) from None
 
 
 def missing_models_extra() -> MeshError:

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from meshd.base.distribution import require_part
+from meshd.base.distribution import require_parts
 from meshd.base.intake.functions import UserFunction
 from meshd.orbits.contacts.plan import WHOLE, Contact, ContactPlan
 from meshd.orbits.contacts.policies.own import is_site
@@ -432,7 +432,7 @@ def check_rule(plan: ContactPlan, nodes: Collection[str] | None = None) -> Conta
     if plan.routing is None:
         return plan
     if re.search(r"(?m)^[^#\n]*\bview(\.planned)?\.graph\b", plan.routing.source):
-        require_part(str(plan.routing), "networkx")  # The trials may not reach that line.
+        require_parts(str(plan.routing), "networkx")  # The trials may not reach that line.
     occupied = set(plan.names if nodes is None else nodes)
     vacant = frozenset(site for site, name in enumerate(plan.names) if name not in occupied)
     overlay = Overlay(vacant, vacant=vacant)

@@ -13,7 +13,7 @@ from typing import Any
 
 import typer
 
-from meshd.base.distribution import SIMULATOR_MODULES, explaining_missing_parts
+from meshd.base.distribution import explaining_missing_parts, require_parts
 from meshd.cli import MeshCommand, Program, SectionedGroup
 from meshd.cli.output import INTERRUPTED, USAGE
 from meshd.host.adapters.standard_output import checked_stdout
@@ -53,6 +53,8 @@ class _Simulating(MeshCommand):
         from meshd.host.adapters.compiler import compile_kernels, compile_on_demand
         from sim.cli.output import print_notice
 
+        if self.name in ("run", *_COMPILED_AHEAD):  # These would fail late, or in a worker.
+            require_parts(f"meshsim {self.name}", "matplotlib", "networkx", "time_machine")
         (compile_kernels if self.name in _COMPILED_AHEAD else compile_on_demand)(print_notice)
         return super().invoke(ctx)
 
@@ -72,7 +74,7 @@ class _Sections(SectionedGroup):
 def _reporting_errors() -> Iterator[None]:
     """Print a `MeshError` or the lack of a package, and exit with status 2."""
     try:
-        with explaining_missing_parts(*SIMULATOR_MODULES):
+        with explaining_missing_parts():
             yield
     except MeshError as error:
         from sim.cli.output import refuse

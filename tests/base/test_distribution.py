@@ -36,7 +36,7 @@ def test_the_command_uses_the_installer_that_exists(modules, program, command, m
 def test_a_missing_part_is_explained_with_its_range_and_other_errors_pass() -> None:
     missing = ExceptionGroup("", [ModuleNotFoundError(name="time_machine")])
     advice = "needs time-machine, .* install 'time-machine~="
-    with pytest.raises(InputError, match=advice), distribution.explaining_missing_parts("trio"):
+    with pytest.raises(InputError, match=advice), distribution.explaining_missing_parts():
         raise missing
     with pytest.raises(ModuleNotFoundError), distribution.explaining_missing_parts():
         raise ModuleNotFoundError(name="mine")
