@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import gc
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from importlib import import_module
+
+from meshd.base.lasting_objects import lasting_objects
 
 
 def main() -> None:
@@ -22,17 +21,3 @@ def enter(package: str) -> None:
         module.main()
     except KeyboardInterrupt:
         sys.exit(130)
-
-
-@contextmanager
-def lasting_objects() -> Iterator[None]:
-    """Keep the garbage collector away from the objects of imports, which live until the exit.
-
-    Scanning them would take a fifth of a short command.
-    """
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
