@@ -28,17 +28,17 @@ FILES = {
 [project]
 name = "harbour"
 version = "1.0"
-dependencies = ["six"]
 
 [tool.meshd.resident.watch]
 program = "harbour.onboard:main"
 on = ["*"]
+with = ["six"]
 """,
     "harbour/__init__.py": "",
     "harbour/onboard.py": """
 import time, six
 
-def main():
+def main(client):
     print("on board", flush=True)
     time.sleep(600)
 """,
