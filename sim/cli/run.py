@@ -161,8 +161,6 @@ def run(
         drivers = _drivers(document.scenario, driver, speed)
         document = drawn_for(in_full(document) if driver == "all" else document, seed)
         folders = {} if no_out else _folders(document.scenario.name, overrides, drivers, seed, out)
-        if drivers != ("heap",):
-            compile_kernels(print_notice)  # Compiling later would delay the daemons' timers.
         if drivers == ("emulator",):
             return run_programs(document, overrides, seed, folders.get("emulator"), json)
         real = _real_options(processes, speed, folders.get("real"))
@@ -260,6 +258,7 @@ def run_programs(
     """
     from sim.emulator.driver import emulate, prepare_emulation
 
+    compile_kernels(print_notice)
     scenario = document.scenario
     files = files_of(document)
     with (
@@ -374,6 +373,8 @@ def _run_driver(
     folder: Path | None,
 ) -> tuple[RunResult, Outcome]:
     """Run the scenario under one driver, and save the results in `folder` unless it is None."""
+    if driver != "heap":
+        compile_kernels(print_notice)  # Compiling later would delay the daemons' timers.
     scenario = document.scenario
     if driver == "heap":
         _skip_final_collection(scenario)

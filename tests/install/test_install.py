@@ -18,32 +18,10 @@ import pytest
 
 from meshd.base.distribution import OPTIONAL_MODULES, installed_version
 from meshd.examples import DIGITS
-from meshd.orbits.kernels.cache import cache_folder
-from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT
 from tests.docs.page_reader import faults_of
+from tests.install.conftest import run
 from tests.install.lower_bounds import SMOKE_TESTS, lower_bounds
-
-
-@pytest.fixture
-def sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    kernels = cache_folder()
-    assert kernels is not None
-    monkeypatch.setenv("NUMBA_CACHE_DIR", str(kernels.parent))  # saves a minute each
-    for compiler in ("CC", "CXX", "RUSTC"):
-        monkeypatch.setenv(compiler, "/bin/false")
-    monkeypatch.setenv("UV_CACHE_DIR", str(tmp_path.parent / "uv"))  # no wheel built earlier
-    monkeypatch.setenv("PIP_NO_CACHE_DIR", "1")
-    for variable in ("MAKEFLAGS", "VENV"):
-        monkeypatch.delenv(variable, raising=False)
-    ignored = shutil.ignore_patterns(".*", "__pycache__", "tests", "build", "runs")
-    return shutil.copytree(ROOT, tmp_path / "sources", ignore=ignored)
-
-
-def run(*command: str | Path, cwd: Path) -> str:
-    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=patience.HUNG_S)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 def check_commands(commands: Path, folder: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 from meshd.examples import DIGITS
 from meshd.orbits.sky.formats.obstruction_map import PNG_SIGNATURE
 from tests import patience
-from tests.install.test_install import run, sources  # noqa: F401 (a fixture)
+from tests.install.conftest import run
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
@@ -88,7 +88,7 @@ class Node:
 
 
 def test_a_node_works_without_its_parts_and_gains_them(
-    sources: Path,  # noqa: F811
+    sources: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
