@@ -18,7 +18,6 @@ import typer
 from meshd.base.intake.functions import is_function_name, output_to_stderr
 from meshd.cli.output import Json, print_fields, print_table
 from meshd.host.adapters.access_files import BUNDLED
-from meshd.host.adapters.compiler import compile_kernels
 from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
 from protocols.errors import InputError, MeshError
@@ -258,7 +257,7 @@ def run_programs(
     """
     from sim.emulator.driver import emulate, prepare_emulation
 
-    compile_kernels(print_notice)
+    _compile_ahead()
     scenario = document.scenario
     files = files_of(document)
     with (
@@ -364,6 +363,13 @@ def _folders(
     return folders
 
 
+def _compile_ahead() -> None:
+    """Compile all kernels, since compiling on demand would delay the timers of daemons."""
+    from meshd.host.adapters.compiler import compile_kernels  # Help does not need Numba.
+
+    compile_kernels(print_notice)
+
+
 def _run_driver(
     document: ScenarioFile,
     changes: tuple[Override, ...],
@@ -374,7 +380,7 @@ def _run_driver(
 ) -> tuple[RunResult, Outcome]:
     """Run the scenario under one driver, and save the results in `folder` unless it is None."""
     if driver != "heap":
-        compile_kernels(print_notice)  # Compiling later would delay the daemons' timers.
+        _compile_ahead()
     scenario = document.scenario
     if driver == "heap":
         _skip_final_collection(scenario)
