@@ -12,6 +12,9 @@ from meshd.host.jobfiles.schema import Placement
 from tests.bench.features.costs import TAR, XARGS, Floor, client, command, http
 from tests.bench.features.trial import LISTING, Trial, fresh, request, requests, small_files
 
+HISTORY_BATCH = 100
+"""Number of jobs that are added to the history while one of them holds the only slot."""
+
 
 def _run(mesh: Mesh, job: Job) -> None:
     """Run a job without fetching its result, and leave its id in `$JOB`."""
@@ -114,10 +117,11 @@ def history(trial: Trial) -> None:
 
     def fill(count: int) -> None:
         nonlocal made
-        blocker = a.submit(Job(command=["sleep", "3000"]))  # The others then start no process.
-        for _ in range(count - made):
-            a.cancel(a.submit(Job(command=["true"])))
-        a.cancel(blocker)
+        for _ in range(made, count, HISTORY_BATCH):
+            blocker = a.submit(Job(command=["sleep", "3000"]))  # The others start no process.
+            for _ in range(HISTORY_BATCH - 1):
+                a.cancel(a.submit(Job(command=["sleep", "3000"])))
+            a.cancel(blocker)
         made = count
 
     ten = requests(10)
