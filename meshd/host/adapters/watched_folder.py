@@ -143,7 +143,7 @@ def delete_versions(files: Iterable[tuple[Path, FileVersion]]) -> set[Path]:
         with suppress(MeshError):
             _unlink_version(path, version)
             deleted.add(path)
-    for folder in {path.parent for path in deleted}:
+    for folder in sorted({path.parent for path in deleted}):
         _sync_folder(folder)
     return deleted
 

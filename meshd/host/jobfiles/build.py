@@ -11,7 +11,7 @@ import msgspec
 
 from meshd.host.jobfiles.content import BlobSet, Content
 from meshd.host.jobfiles.following import following_keys, repeated_stages
-from meshd.host.jobfiles.named_files import ARCHIVE_FILE, FileListings, archive_of, needs_archive
+from meshd.host.jobfiles.named_files import ARCHIVE_FILE, ListingCache, archive_of, needs_archive
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
 from meshd.host.jobfiles.published import HeldFile, HeldFileFinder, bounded_warnings, find_published
 from meshd.host.jobfiles.read import ParsedJob, shard_counts
@@ -134,7 +134,7 @@ def _input_names(
 
 
 def _stages(
-    job: Job, folder: Path, blobs: BlobSet, held: dict[str, list[HeldFile]], listings: FileListings
+    job: Job, folder: Path, blobs: BlobSet, held: dict[str, list[HeldFile]], listings: ListingCache
 ) -> dict[str, Any]:
     counts = shard_counts(job)
     repeated = repeated_stages(job, counts)
@@ -191,7 +191,7 @@ def _specification(
 
 
 def _pipeline(
-    job: Job, folder: Path, blobs: BlobSet, count: int, listings: FileListings
+    job: Job, folder: Path, blobs: BlobSet, count: int, listings: ListingCache
 ) -> dict[str, Any]:
     """Build a job whose model is split into `count` stages, each with one shard per input piece."""
     from meshd.host.jobfiles.onnx_split import split_model  # imports onnx, which only --split needs
@@ -244,7 +244,7 @@ def _model_of(work: WorkSpec, folder: Path) -> PackedModel | None:
 
 
 def _work(
-    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None, listings: FileListings
+    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None, listings: ListingCache
 ) -> dict[str, Any]:
     limits = msgspec.to_builtins(work.limits)
     if work.limits.cores == 1:  # A repeated id must give the job that is stored.
@@ -294,7 +294,7 @@ def _image(work: WorkSpec, folder: Path, blobs: BlobSet) -> dict[str, Any]:
 
 
 def _files(
-    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None, listings: FileListings
+    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None, listings: ListingCache
 ) -> list[dict[str, Any]]:
     """Return the `File` records of a stage: one for each file, or one for an archive of all."""
     if model is not None and model.weights.size:  # an ONNX model reads no other files

@@ -145,7 +145,7 @@ def collect_files(
     return entries, faults
 
 
-class FileListings:
+class ListingCache:
     """Collects each list of names only once, for all steps that check and build one job."""
 
     def __init__(self) -> None:

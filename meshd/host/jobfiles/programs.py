@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshd.base.names import did_you_mean
 from meshd.host.jobfiles.content import Content
-from meshd.host.jobfiles.named_files import FileListings, is_unicode
+from meshd.host.jobfiles.named_files import ListingCache, is_unicode
 from meshd.host.jobfiles.schema import Stage, WorkSpec
 
 _BESIDE_INPUTS = re.compile(r"in(/(?!([0-9]+|state)(/|\Z)).+)?", re.DOTALL)
@@ -56,7 +56,7 @@ def program_faults(
             yield "files", f"{program} has Windows line endings and cannot start: save it with LF"
 
 
-def program_warnings(work: WorkSpec, folder: Path, listings: FileListings) -> Iterator[str]:
+def program_warnings(work: WorkSpec, folder: Path, listings: ListingCache) -> Iterator[str]:
     """Yield a warning for each program or file that a command names but a node may not have."""
     if work.kind != "command" or not work.command:
         return

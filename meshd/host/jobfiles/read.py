@@ -25,7 +25,7 @@ from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.jobfiles.following import following_faults
 from meshd.host.jobfiles.named_files import (
-    FileListings,
+    ListingCache,
     expand_inputs,
     expand_wildcards,
     fits_file_list,
@@ -64,7 +64,7 @@ class ParsedJob:
     """The `inputs` of all stages as they were written, before they were expanded."""
     text_warnings: tuple[str, ...] = ()
     """Warnings about how the job's file is written, each with its line."""
-    listings: FileListings = field(default_factory=FileListings, compare=False, repr=False)
+    listings: ListingCache = field(default_factory=ListingCache, compare=False, repr=False)
     """The job's files as they were listed for its check, which are the ones that it sends."""
 
     @property
@@ -130,7 +130,7 @@ def check_job(document: ParsedDocument, folder: Path, source: str, name: str) ->
     unread = {fault.place for fault in faults}
     faults += [fault for fault in shape_faults(data, Job) if fault.place not in unread]
     job = None
-    listings = FileListings()
+    listings = ListingCache()
     patterns: tuple[str, ...] = ()
     if isinstance(data, dict):
         while more := shape_faults(_without(data, _keys_of(faults)), Job):
@@ -197,7 +197,7 @@ _DEPENDS_ON = {"publish_copies": "publish", "tolerance": "verify"}
 
 
 def _job_faults(
-    job: Job, data: dict[str, Any], folder: Path, known: Container[KeyPath], listings: FileListings
+    job: Job, data: dict[str, Any], folder: Path, known: Container[KeyPath], listings: ListingCache
 ) -> Iterator[KeyFault]:
     """Yield the errors in a job's stages, settings, files and region.
 
@@ -444,7 +444,7 @@ def _named_files(work: WorkSpec) -> Iterator[tuple[str, str]]:
         yield from ((key, name) for name in names if name)
 
 
-def _file_faults(work: WorkSpec, folder: Path, listings: FileListings) -> Iterator[tuple[str, str]]:
+def _file_faults(work: WorkSpec, folder: Path, listings: ListingCache) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each file that is too large, not as declared, or cannot be sent."""
     input_bytes = 0
     for key, name in _named_files(work):
