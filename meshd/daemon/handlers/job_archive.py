@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 
 import msgspec
 
-from meshd.core import JobsWanted
+from meshd.core import JobsWanted, RowsRead
 from meshd.daemon.api.schema.jobs import SubmitJobRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_filter import JobFilter
@@ -19,6 +20,9 @@ from meshd.scheduler.jobs.job_ids import parse_id, untagged
 from meshd.scheduler.jobs.states import JobView
 from protocols.jobspec import OutputsOf
 from protocols.types import Instant, JobId
+
+ROWS_AT_ONCE = 256
+"""Number of rows from which a listing adds no further job to one read of the store."""
 
 
 class _References(msgspec.Struct):
@@ -82,10 +86,28 @@ def archived_matches(
         seen.add(first)
 
 
-async def read_archived(context: DaemonContext, name: JobId) -> JobView | None:
-    """Return an attempt without displacing other jobs from the node's memory, or None if gone."""
+async def read_archived(
+    context: DaemonContext, names: Iterator[JobId], count_max: int
+) -> dict[JobId, JobView | None]:
+    """Read the next few attempts together, without displacing other jobs from the node's memory.
+
+    Returns:
+        Up to `count_max` attempts in order, with None for one that is gone.
+    """
     scheduler = context.node.scheduler
-    if name not in scheduler.archive.stubs.by_name:
-        return scheduler.catalogue.find(name)
-    read = await context.driver.read_rows(scheduler.archive.keys_of(name))
-    return stored_view(name, read, context.me)
+    archive = scheduler.archive
+    keys: dict[JobId, tuple[str, ...]] = {}
+    wanted: list[str] = []
+    for name in islice(names, count_max):
+        keys[name] = archive.keys_of(name) if name in archive.stubs.by_name else ()
+        wanted += keys[name]
+        if len(wanted) >= ROWS_AT_ONCE:
+            break
+    in_memory = {name: scheduler.catalogue.find(name) for name in keys if not keys[name]}
+    rows = iter((await context.driver.read_rows(tuple(wanted))).rows if wanted else ())
+    return {
+        name: stored_view(name, RowsRead(tuple(islice(rows, len(own)))), context.me)
+        if own
+        else in_memory[name]
+        for name, own in keys.items()
+    }
