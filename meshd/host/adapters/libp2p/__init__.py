@@ -1,6 +1,6 @@
 """The transport that carries the links between nodes over py-libp2p.
 
-Read `links.py` first. `docs/design/libp2p.md` lists the library's features that are disabled.
+Read `links.py` first. `docs/design/forwarding.md` lists the library's features that are disabled.
 
 | file                   | what it does                                                   |
 |------------------------|----------------------------------------------------------------|

@@ -1,6 +1,6 @@
 """Builds a py-libp2p host with its automatic behaviour disabled and its resource leaks fixed.
 
-Each workaround addresses a measured defect of py-libp2p 0.8.1. `docs/design/libp2p.md` lists them.
+Each workaround addresses a measured defect of py-libp2p 0.8.1. See `docs/design/forwarding.md`.
 
 A patch fails at startup if its target has gone. To upgrade the library, run the tests in
 `tests/host/adapters` and `tests/namespaces`, and then `make bench ARGS=sockets`. Try removing each

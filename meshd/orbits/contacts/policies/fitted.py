@@ -5,7 +5,7 @@ has no grid slots and neighbours change over time. Pairs are therefore selected 
 blocks aligned to UTC, from quantities that barely change as satellites move
 (`kernels/pair_ranking.py`). Most pairs are selected again in the next block. The others change over
 one orbital plane at a time, so that the whole mesh never loses its links at once.
-docs/design/contacts.md gives the reasons.
+docs/design/routing.md gives the reasons.
 
 Each satellite has four terminals: ahead, behind, east and west. East means towards a plane whose
 ascending node lies further east, which is starboard while the satellite flies north and port while
