@@ -241,7 +241,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Save the image again, or choose one as `PATH:TAG`.",
         ),
         "image-too-large": (
-            "The container image exceeds a [limit](images.md#limits) of size or number of files.",
+            "The container image exceeds a [limit](limits.md#container-images) of size or files.",
             "Make the image smaller.",
         ),
         "image-unavailable": (
@@ -523,7 +523,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "bad-project": (
             "The table of a resident program in `pyproject.toml` is missing or invalid.",
-            "Fix each error, which is listed with its key; see [Projects](residents.md#projects).",
+            "Fix each error, which is listed with its key; see [Projects](projects.md).",
         ),
         "resident-exists": (
             "A resident program with this name exists, or the node runs another origin's.",

@@ -43,7 +43,7 @@ SECTIONS = {
         "remove_resident exec_resident heartbeat",
     ),
     "Projects": ("projects.md", "diff apply"),
-    "Python calls": ("python.md#arguments-of-an-executor", "executor"),
+    "Python calls": ("executor.md#arguments-of-an-executor", "executor"),
     "Served models": ("../guide/models.md", "infer frame_channel"),
 }
 """The page that explains each section's subject, and the section's methods."""

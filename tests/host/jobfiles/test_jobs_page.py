@@ -36,7 +36,7 @@ RECORDS = (client.Job, client.Stage, client.Limits, client.Placement, client.Reg
 def test_every_example_is_a_job(tmp_path: Path) -> None:
     shutil.copy(DIGITS / "digits.onnx", tmp_path / "labels.onnx")
     shutil.copy(DIGITS / "images.npy", tmp_path / "pictures.npy")
-    assert len(EXAMPLES) == 3
+    assert len(EXAMPLES) == 4
     for text in EXAMPLES:
         (tmp_path / "job.toml").write_text(text, encoding="utf-8")
         read.read_job(tmp_path / "job.toml")
