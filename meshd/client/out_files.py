@@ -49,8 +49,8 @@ def unreported_error(rows: list[dict[str, Any]]) -> MeshError | None:
     return MeshError(
         "out-files-lost",
         f"any files in out/ of {'shard' if len(shards) == 1 else 'shards'} {named} were discarded, "
-        "because a node of release 0.2.0 or earlier ran, coordinated or stored them; upgrade the "
-        "nodes, or avoid them with [placement], and run the job again",
+        "because a node of release 0.2.0 or earlier ran, coordinated or stored them; run the "
+        "job again",
     )
 
 

@@ -118,7 +118,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "not-leading": (
             "Another node coordinates the job. A cancellation is forwarded to it, so this means "
-            "that it has not confirmed one, or runs release 0.4.0.",
+            "that it has not confirmed one.",
             "Repeat the request on the node that the message names. If that node has lost the job, "
             "submit it again under a new id.",
         ),
@@ -297,7 +297,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "out-files-lost": (
             "A node of release 0.2.0 or earlier discarded any files that a shard left in `out/`.",
-            "Upgrade the nodes, and run the job again.",
+            "Run the job again.",
         ),
         "open-files-limit": (
             "A process of the shard had too many files open at once.",
@@ -372,7 +372,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "no-second-holder": (
             "No other node keeps the second copy of a job's published outputs.",
-            "Start another node of the same operator with release 0.5.0, or drop `publish_copies`.",
+            "Start another node of the same operator, or drop `publish_copies`.",
         ),
         "attempt-superseded": (
             "The job was retried while it still ran, and the retry has published its outputs.",
@@ -467,7 +467,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "stream-passed": (
             "The letter's stream is already past it, so it cannot be read in order.",
-            "Send it again unless it has been read. Upgrade a sender of release 0.5.0 or earlier.",
+            "Send it again unless it has been read.",
         ),
         "stream-unsafe": (
             "The sender was restored from a backup that is ahead of its clock, and a receiver that "

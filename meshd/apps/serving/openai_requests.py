@@ -1,7 +1,6 @@
 """Parses the requests of OpenAI's chat completions and completions APIs into `Question`s.
 
 A field is honoured, or known not to affect the answer, or ignored with a warning, or refused.
-Every chat request that release 0.2.0 answered is still answered.
 """
 
 from __future__ import annotations
