@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 from tests.daemon.access.access_table import ALLOWED, CALLERS
 from tests.docs.markdown_tables import ROOT, code, table
 
@@ -12,7 +14,10 @@ def render() -> str:
     text = (ROOT / "docs/reference/security.md").read_text(encoding="utf-8")
     names = [who.replace("-", " ") for who in CALLERS]
     legend = table(("caller", "what it shows"), zip(names, CALLERS.values(), strict=True))
-    requests = sorted(ALLOWED, key=lambda request: request.split()[::-1])
-    rows = ([code(each), *("yes" * (who in ALLOWED[each]) for who in CALLERS)] for each in requests)
-    parts = (text[: text.index(MARK)] + MARK, legend, table(("request", *names), rows))
+    groups: dict[str, list[str]] = defaultdict(list)
+    for request in sorted(ALLOWED, key=lambda request: request.split()[::-1]):
+        allowed = [who.replace("-", " ") for who in CALLERS if who in ALLOWED[request]]
+        groups[", ".join(allowed) or "only the control socket"].append(code(request))
+    rows = ((callers, ", ".join(requests)) for callers, requests in sorted(groups.items()))
+    parts = (text[: text.index(MARK)] + MARK, legend, table(("allowed callers", "requests"), rows))
     return "\n\n".join(parts) + "\n"
