@@ -41,7 +41,7 @@ FURTHER_READING = {
     "link": "the [link policy](constellations.md#link-policy) and "
     "[access profiles](../research/access.md)",
     "node": "[spacecraft files](../research/spacecraft.md)",
-    "programs": "[Programs in emulated scenarios](../simulation/programs.md)",
+    "programs": "[Programs in a scenario](../simulation/emulator.md#programs-in-a-scenario)",
     "truth": "[Passes that differ from the plan](../simulation/truth.md)",
 }
 
