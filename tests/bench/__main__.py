@@ -158,10 +158,13 @@ SLOW = (
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
-UNWRITTEN = (
-    *("widest", "counter", "beacon-loss", "large", "full", "clients", "dashboard"),
-    *("resident-day", "features"),
+WRITTEN = (
+    *("job-times", "job-times-large", "goodput", "lasers", "executor", "jobs"),
+    *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs"),
 )
+"""Subjects whose tables the manual keeps. Measure all of them again for each release."""
+
+UNWRITTEN = tuple(subject for subject in SHOWS if subject not in WRITTEN)
 """Subjects for which the manual has only the command, so that `--write` just shows them."""
 
 
@@ -186,7 +189,7 @@ def main() -> None:
     console = Console(width=165)
     console.print(f"On {hardware()}\n", highlight=False)
     for subject, show in known.items():
-        if subject in selected and arguments.write and subject not in UNWRITTEN:
+        if subject in selected and arguments.write and subject in WRITTEN:
             markdown = MarkdownConsole(console)
             show(markdown)
             write_section(subject, hardware(), markdown.text)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import re
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +10,6 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from meshd.base.distribution import installed_version
 from tests.bench.measure import ROOT
 
 PAGE = ROOT / "docs" / "benchmarks.md"
@@ -19,9 +17,6 @@ PAGE = ROOT / "docs" / "benchmarks.md"
 
 END = "<!-- end -->"
 """The marker that closes a generated section of the page."""
-
-RELEASE_LABEL = re.compile(r"^Figures of release \d+\.\d+\.\d+(?:, .+)?:$", re.MULTILINE)
-"""The line above a table of measurements that names the release which was measured."""
 
 
 class MarkdownConsole(Console):
@@ -48,19 +43,20 @@ class MarkdownConsole(Console):
 
 
 def write_section(subject: str, machine: str, text: str, page: Path = PAGE) -> None:
-    """Replace a subject's section of the page with a label and `text`.
+    """Replace a subject's section of the page with its command and `text`.
 
-    The label names the installed release, the command and the machine. A development version
-    counts as the release that it will become.
+    The page names its machine once, above the first section. A section that was measured on any
+    other machine names that one.
 
     Raises:
         AssertionError: If the page has no markers for the subject.
     """
     begin = f"<!-- make bench ARGS={subject} -->\n"
-    before, mark, rest = page.read_text(encoding="utf-8").partition(begin)
+    whole = page.read_text(encoding="utf-8")
+    before, mark, rest = whole.partition(begin)
     assert mark and END in rest, f"{page} has no place for {subject}"
     after = rest[rest.index(END) :]
-    release = installed_version().partition(".dev")[0]
-    label = f"Figures of release {release}, from `make bench ARGS={subject}` on {machine}:"
-    section = f"{label}\n\n{text}\n"
+    introduction = whole.partition("<!-- make bench")[0]
+    elsewhere = "" if machine in introduction else f" on {machine}"
+    section = f"From `make bench ARGS={subject}`{elsewhere}:\n\n{text}\n"
     page.write_text(before + begin + section + after, encoding="utf-8")

@@ -10,21 +10,11 @@ import pytest
 from rich.console import Console
 
 from tests.bench import __main__ as bench
-from tests.bench.benchmark_page import END, PAGE, RELEASE_LABEL, MarkdownConsole, write_section
+from tests.bench.benchmark_page import END, PAGE, MarkdownConsole, write_section
 from tests.bench.measure import Row, measure_process, show_rows
 
-NOT_MEASURED = ("| table | what it shows |", "| action | node |")
-"""The beginnings of tables that hold a legend or a worked example instead of measurements."""
-
-
-def unlabelled_tables(text: str) -> list[str]:
-    """Return the tables that neither follow a label nor share a generated section with one."""
-    text = re.sub(rf"(?m)-->\n{RELEASE_LABEL.pattern}(?s:.*?){END}", "", text)
-    return [
-        table
-        for before, table in re.findall(r"(?m)^(.*)\n\n(?=((?:\|.*\n)+))", text)
-        if not RELEASE_LABEL.match(before) and not table.startswith(NOT_MEASURED)
-    ]
+SECTION = re.compile(rf"(?s)<!-- make bench ARGS=([\w-]+) -->\n(.*?){END}")
+"""A generated section of the page. The groups hold its subject and its text."""
 
 
 def is_numeric(table: str) -> bool:
@@ -33,34 +23,30 @@ def is_numeric(table: str) -> bool:
     return sum(bool(re.match(r" *[-+]?\d", cell)) for cell in cells) > len(cells) / 2
 
 
-def test_every_table_of_benchmarks_names_its_release() -> None:
-    assert unlabelled_tables(PAGE.read_text(encoding="utf-8")) == []
+def test_every_table_of_figures_is_written_by_its_benchmark() -> None:
+    by_hand = SECTION.sub("", PAGE.read_text(encoding="utf-8"))
+    tables = re.findall(r"(?m)(?:^\|.*\n)+", by_hand)
+    assert list(filter(is_numeric, tables)) == []
 
 
-def test_every_table_of_a_study_names_its_release() -> None:
-    """The campaign on the page about faults names its commit instead."""
-    for page in (*PAGE.parent.glob("research/*.md"), *PAGE.parent.glob("simulation/*.md")):
-        if page.name != "faults.md":
-            tables = unlabelled_tables(page.read_text(encoding="utf-8"))
-            assert list(filter(is_numeric, tables)) == [], page
-
-
-@pytest.mark.parametrize("version", ["1.2.0", "1.2.0.dev0"])
-def test_written_tables_get_the_installed_release(
-    version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("machine", "named"), [("a laptop", ""), ("a server", " on a server")])
+def test_a_written_table_names_only_a_machine_that_is_not_the_pages(
+    machine: str, named: str, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr("tests.bench.benchmark_page.installed_version", lambda: version)
     page = tmp_path / "page.md"
-    page.write_text(f"<!-- make bench ARGS=sky -->\n\n| old |\n{END}\n\n| by hand |\n")
-    assert unlabelled_tables(page.read_text()) == ["| old |\n", "| by hand |\n"]
-    write_section("sky", "a machine", "| first |\n\n| second |", page)
-    assert "release 1.2.0, from `make bench ARGS=sky` on a machine:" in page.read_text()
-    assert unlabelled_tables(page.read_text()) == ["| by hand |\n"]
+    sections = (f"<!-- make bench ARGS={subject} -->\n{END}\n" for subject in ("sky", "wire"))
+    page.write_text("The tables come from a laptop.\n" + "".join(sections))
+    write_section("sky", machine, "| first |", page)
+    write_section("wire", machine, "| second |", page)
+    assert SECTION.findall(page.read_text()) == [
+        ("sky", f"From `make bench ARGS=sky`{named}:\n\n| first |\n"),
+        ("wire", f"From `make bench ARGS=wire`{named}:\n\n| second |\n"),
+    ]
 
 
 def test_every_subject_has_a_table_or_its_command_on_the_page() -> None:
     text = PAGE.read_text(encoding="utf-8")
-    blocks = re.findall(rf"(?s)<!-- make bench ARGS=([\w-]+) -->(.*?){END}", text)
+    blocks = SECTION.findall(text)
     assert sorted([*(subject for subject, _ in blocks), *bench.UNWRITTEN]) == sorted(bench.SHOWS)
     assert [subject for subject, block in blocks if "\n|" not in block] == []
     assert [name for name in bench.UNWRITTEN if f"`make bench ARGS={name}`" not in text] == []
