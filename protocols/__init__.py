@@ -1,7 +1,8 @@
 """The wire protocol: the messages that nodes and clients exchange, and their codecs.
 
-This table lists the messages by the channel that carries them. The full specification is in
-docs/reference/protocol.md.
+This table lists the messages by the channel that carries them. The specification is in
+docs/reference/protocol.md. `make docs` generates docs/reference/protocol-messages.md from the
+docstrings of the messages, their fields and their modules.
 
 | channel                    | messages                                                        |
 |----------------------------|-----------------------------------------------------------------|

@@ -49,13 +49,21 @@ class Certificate(msgspec.Struct, frozen=True, array_like=True):
     """
 
     node: Node_
+    """The node to which the certificate is issued."""
     operator: Node_
+    """The operator's Ed25519 public key, in the form of a node id."""
     roles: Annotated[tuple[Name, ...], Meta(max_length=ROLES_MAX)]
-    """Additional permissions that the operator grants to the node, such as `ELEMENTS`."""
+    """Additional permissions that the operator grants to the node, such as `ELEMENTS`.
+
+    That role lets it publish orbital elements and versions of the sky for any of the operator's
+    sites.
+    """
     site: Name
     """Name of the satellite or ground station that the node runs on, or "" if it has none."""
     not_before: Nanoseconds
+    """Start of the validity period, inclusive."""
     not_after: Nanoseconds
+    """End of the validity period, exclusive."""
     serial: Count
     """A random number by which the certificate is revoked. Its renewals keep it."""
 
@@ -67,7 +75,9 @@ class SignedCertificate(msgspec.Struct, frozen=True, array_like=True):
     """
 
     certificate: Annotated[bytes, Meta(max_length=CERTIFICATE_BYTES_MAX)]
+    """A `Certificate`, encoded as msgpack."""
     signature: Annotated[bytes, Meta(max_length=64)]
+    """The operator's 64-byte Ed25519 signature."""
 
 
 class Revocations(LastFieldOptional, frozen=True, tag="revocations"):
@@ -77,8 +87,14 @@ class Revocations(LastFieldOptional, frozen=True, tag="revocations"):
     """
 
     serials: Annotated[tuple[Count, ...], Meta(max_length=REVOKED_MAX)]
+    """The serial numbers of all revoked certificates that would otherwise still be valid, and of as
+    many expired ones as fit.
+    """
     holders: Annotated[tuple[Holder, ...], Meta(max_length=REVOKED_MAX)] | None = None
-    """The `holder_of` each serial number's node. A missing one counts as `ANY_HOLDER`."""
+    """The node of each serial number, as 1 plus its node tag modulo 2^31.
+
+    If that is 0 or missing, the serial number is revoked for every node.
+    """
 
 
 class CertificateRevocation(msgspec.Struct, frozen=True, array_like=True, tag="revoked-cert"):
@@ -86,11 +102,17 @@ class CertificateRevocation(msgspec.Struct, frozen=True, array_like=True, tag="r
 
     On the wire, the tag is followed by the node and the serial number. Earlier releases therefore
     carry one statement for each certificate.
+
+    The tag reads "revoked-cert/NODE/SERIAL", which is also the statement's kind. NODE is empty for
+    None, and SERIAL is decimal. A record whose tag does not match its fields is malformed.
+
+    The statement's `sequence` is 1, its `issued_at` is 0, and its `ttl_ns` is 2^62.
     """
 
     node: Node_ | None
     """The certificate's node, or None for an entry of a list that did not name it."""
     serial: Count
+    """The certificate's serial number."""
 
 
 class TokenRevocation(msgspec.Struct, frozen=True, array_like=True, tag="revoked-token"):
@@ -98,12 +120,22 @@ class TokenRevocation(msgspec.Struct, frozen=True, array_like=True, tag="revoked
 
     On the wire, the tag is followed by a slash and the token's id. Earlier releases therefore carry
     one statement for each token.
+
+    The whole tag is also the statement's kind. A record whose tag does not name its `token` is
+    malformed.
+
+    The statement's `issued_at` is 0, its `ttl_ns` is `until` plus one hour, and its `sequence` is
+    `until` in whole seconds plus one. A node enforces a revocation that has expired by its own
+    clock, but does not pass it on.
     """
 
     token: Annotated[str, Meta(min_length=16, max_length=16)]
     """The token's id: the first 16 hex digits of the revocation id of its first Biscuit block."""
     until: Nanoseconds
-    """The time at which the token expires anyway."""
+    """The time at which the original token expires.
+
+    If it never does, or that is unknown, the value is 2^62 less one hour.
+    """
 
 
 def holder_of(node: NodeId | None) -> int:

@@ -52,11 +52,17 @@ ChildId: TypeAlias = Annotated[Job_, Meta(pattern=r"\A[^/+]*\+[0-9a-f]{16}\Z")]
 
 
 class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
-    """A coordinator's request that a node coordinate some of a job's shards as a job of its own."""
+    """A coordinator's request that a node coordinate some of a job's shards as a job of its own.
+
+    It goes to a node or a site address. The receiver, called the host, is the child's sink and only
+    guardian. It answers with `ChildReport`, and fetches the job's blobs from the sender.
+    """
 
     optional_items = 4
 
     child: ChildId
+    """The child's id: up to 23 characters of its parent's id, "+" and 16 random hexadecimal digits.
+    """
     spec: Annotated[bytes, Meta(max_length=CHILD_BYTES_MAX)]
     """The child's `JobSpec`, encoded as msgpack. The sender has all of its blobs."""
     user: Name | None = None
@@ -70,9 +76,14 @@ class StartChild(LastFieldOptional, frozen=True, tag="start-child"):
 
 
 class PollChild(LastFieldOptional, frozen=True, array_like=True, tag="poll-child"):
-    """A coordinator's request for a `ChildReport`, which also renews the child's lease."""
+    """A coordinator's request for a `ChildReport`, which also renews the child's lease.
+
+    It is sent at least every 2 s. The host pushes the small outputs that it is about to report to
+    the sink, and answers with `ChildReport`. It deletes a child after 20 s without a poll.
+    """
 
     child: ChildId
+    """The child's id."""
     first: Count
     """Number of outcomes that the sender has already received."""
     room: Annotated[int, Meta(ge=0, le=OUTCOMES_MAX)]
@@ -82,13 +93,17 @@ class PollChild(LastFieldOptional, frozen=True, array_like=True, tag="poll-child
     log_first: Count
     """The number of the first chunk of log output that the sender lacks."""
     wants_receipts: bool | None = None
-    """True if the outcomes are to come with their receipts."""
+    """True if the outcomes are to come with their receipts.
+
+    A report then has at most 64 outcomes.
+    """
 
 
 class EndChild(msgspec.Struct, frozen=True, array_like=True, tag="end-child"):
     """A coordinator's notice that a child job and its results are no longer needed."""
 
     child: ChildId
+    """The child's id."""
 
 
 class ShardOutcome(msgspec.Struct, frozen=True, array_like=True):
@@ -99,40 +114,61 @@ class ShardOutcome(msgspec.Struct, frozen=True, array_like=True):
     output: Cid_ | None
     """The output, which the child's host stores, or None if the shard was given up."""
     out_files: OutFiles | None
+    """The program's other files, as in `Finished`."""
     node: Node_ | None
     """The node that ran the shard, or None if that is unknown."""
     wall_ns: Nanoseconds
+    """The shard's run time."""
     code: Code = ""
+    """The error code of its last run if it was given up."""
     message: Text = ""
+    """The error message of that run."""
 
 
 class LogChunk(msgspec.Struct, frozen=True, array_like=True):
     """A piece of the standard error of one shard of a child job."""
 
     number: Count
+    """The chunk's number within the child's log."""
     shard: ShardIndex
+    """The shard's index in the child."""
     node: Node_
+    """The node that ran the shard."""
     text: Annotated[str, Meta(max_length=STDERR_CHARACTERS_MAX)]
+    """The text that the shard has written."""
 
 
 class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-report"):
-    """The answer of a child's host to `StartChild` and `PollChild`."""
+    """The answer of a child's host to `StartChild` and `PollChild`.
+
+    The coordinator announces each output to the sink with `ResultReady`, under the parent's id and
+    with the host as the holder. It gives up a child after 15 s without a report.
+    """
 
     optional_items = 4
 
     child: ChildId
+    """The child's id."""
     code: Code
-    """The reason why no outcome follows those in this report, or "" if more may follow."""
+    """The reason why no outcome follows those in this report, or "" if more may follow.
+
+    It is "completed", or the error code with which the child was refused, failed or found no node.
+    """
     first: Count = 0
-    """Number of outcomes that precede those in this report."""
+    """Number of outcomes that precede those in this report. The order of outcomes never changes."""
     outcomes: Annotated[tuple[ShardOutcome, ...], Meta(max_length=OUTCOMES_MAX)] = ()
+    """The next outcomes."""
     log: Annotated[tuple[LogChunk, ...], Meta(max_length=LOG_CHUNKS_MAX)] = ()
+    """The next chunks of the shards' standard error."""
     unpassed: Text | None = None
     """The child's warning that a shard has run without the files of earlier stages, if any."""
     receipts: Annotated[tuple[SignedReceipt | None, ...], Meta(max_length=RECEIPTS_MAX)] | None = (
         None
     )
-    """The receipt of each outcome, if they are wanted. A receipt names the child as its job."""
+    """The receipt of each outcome, which names the child as its job.
+
+    A report with a false one is dropped.
+    """
     taken: Count | None = None
     """The number of leading shards that the host has taken, or None if it has taken all."""
     log_failures: Annotated[tuple[Count, ...], Meta(max_length=LOG_CHUNKS_MAX)] | None = None

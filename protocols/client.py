@@ -43,9 +43,27 @@ ShardCount: TypeAlias = Annotated[int, Meta(ge=0, le=SPLIT_SHARDS_MAX)]
 
 
 class Permit(msgspec.Struct, frozen=True, array_like=True, tag="permit"):
-    """A capability token, issued by an operator, that authorises the client's next request."""
+    """A capability token, issued by an operator, that authorises the client's next request.
+
+    The token's root key is the operator's Ed25519 key. Its first block contains `right("submit")`,
+    `right("put")` or both, and its bearer can attenuate it with further checks. The daemon
+    authorises it with the policy `allow if operation($o), right($o)` and these facts:
+
+    - `operation(...)`: The right that the request uses. `Status` and `Result` count as "put" for a
+      token with both rights.
+    - `starts_work(...)`: Whether the request starts work.
+    - `priority(...)`: The priority of the job.
+    - `client(...)`: The client's peer id.
+    - `kind(...)`: The kind of one of the job's stages. The token is evaluated once for each kind,
+      and must allow them all.
+    - `shards(...)`: The slots of this job, and of the other unfinished work of the same capability.
+    - `time(...)`: The current mission time.
+
+    A token that cannot be evaluated within 200 ms is refused.
+    """
 
     token: Annotated[str, Meta(max_length=CAPABILITY_CHARS_MAX)]
+    """A Biscuit token, version 3 or later, in URL-safe base64."""
 
 
 class Submit(msgspec.Struct, frozen=True, array_like=True, tag="submit"):
@@ -56,8 +74,12 @@ class Submit(msgspec.Struct, frozen=True, array_like=True, tag="submit"):
     """
 
     job: Annotated[str, Meta(max_length=40)]
-    """The id to give the job, or "" to let the daemon choose one."""
+    """The job's id, or "" to let the daemon choose one.
+
+    It may contain letters, digits and `. _ -`, and must start with a letter or digit.
+    """
     spec: JobSpec
+    """The job's specification."""
 
 
 class Status(msgspec.Struct, frozen=True, array_like=True, tag="status"):
@@ -71,6 +93,7 @@ class Result(msgspec.Struct, frozen=True, array_like=True, tag="result"):
 
     job: Job_
     first: ShardIndex = 0
+    """The first shard to list. It is 0 if the field is omitted."""
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, tag="get"):
@@ -80,8 +103,11 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag="get"):
     """
 
     cid: Cid_
+    """CID of the blob."""
     offset: Offset
+    """Position of the first requested byte."""
     length: Annotated[int, Meta(gt=0, le=BLOB_BYTES_MAX)]
+    """Number of bytes requested. The range may extend beyond the end of the blob."""
 
 
 class State(msgspec.Struct, frozen=True, array_like=True, tag="state"):
@@ -89,12 +115,15 @@ class State(msgspec.Struct, frozen=True, array_like=True, tag="state"):
 
     job: Job_
     name: Name
+    """The job's name."""
     status: Code
     """One of "running", "completed", "failed", "cancelled" and "unknown"."""
     code: Code
     """The error code if the job has failed, otherwise ""."""
     message: Text
+    """A human-readable explanation."""
     shards: ShardCount
+    """Total number of shards."""
     delivered: ShardCount
     """Number of shards whose results have reached the sink."""
     sink: Node_
@@ -106,7 +135,9 @@ class Output(msgspec.Struct, frozen=True, array_like=True):
 
     shard: ShardIndex
     cid: Cid_
+    """CID of the output, which the client can download from the same daemon."""
     size: Offset
+    """Size of the output in bytes."""
 
 
 class Outputs(msgspec.Struct, frozen=True, array_like=True, tag="outputs"):
@@ -119,22 +150,30 @@ class Outputs(msgspec.Struct, frozen=True, array_like=True, tag="outputs"):
     shards: ShardCount
     """Total number of shards in the job, including those that are not on this page."""
     outputs: Annotated[tuple[Output, ...], Meta(max_length=OUTPUTS_MAX)]
+    """The results on this page, in shard order."""
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True, tag="kept"):
     """Confirmation that an uploaded blob is complete, matches its CID and is on the
     daemon's disk.
+
+    The daemon keeps the blob for 10 minutes while it waits for a job to use it, and then for as
+    long as a job needs it. After that, the blob may be evicted when space is needed.
     """
 
     cid: Cid_
+    """CID of the blob."""
     size: Offset
+    """Size of the blob in bytes."""
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, tag="failure"):
     """The error response to a client's request, with a stable code and a human-readable message."""
 
     code: Code
+    """The reason, as an error code."""
     message: Text
+    """A human-readable explanation of what is wrong, where, and what to do."""
 
 
 JobRequest: TypeAlias = Submit | Status | Result

@@ -49,14 +49,18 @@ class PublishedFile(LastFieldOptional, frozen=True, gc=False):
     optional_items: ClassVar[int] = 2
 
     name: FileName
+    """The file's name on its node."""
     cid: Cid_
+    """The CID of its content."""
     size: Count
+    """The file's size in bytes."""
     published_at: Nanoseconds
     """Time of the publication on its node's steady clock. It increases from file to file."""
     copy: Literal[1, 2] | None = None
-    """The number of this copy of a job's output, or None for another file. It is in no checksum.
+    """The number of this copy of a job's output, or None for another file.
 
-    Outputs that have the same name are the same file, whichever nodes hold them.
+    The node that made the output has copy 1. The number is in no checksum. Outputs that have the
+    same name are the same file, whichever nodes hold them.
     """
     dated_at: Nanoseconds | None = None
     """Mission time of the publication, or None if that is `published_at`. It is in no checksum."""
@@ -75,15 +79,25 @@ class ListFiles(msgspec.Struct, frozen=True, array_like=True, tag="list-files"):
 
 
 class FileChanges(LastFieldOptional, frozen=True, tag="file-changes"):
-    """The reply to `ListFiles`: the changes later than `after`, up to and including `until`."""
+    """The reply to `ListFiles`: the changes later than `after`, up to and including `until`.
+
+    It has at most 128 changes, which are the oldest. A receiver ignores a reply whose `after` is
+    not the one that it would ask for now, unless the reply is complete and covers that time.
+    """
 
     after: Nanoseconds
+    """The `after` of the request."""
     until: Nanoseconds
+    """The time up to which the reply has all changes. Every other change has a later time."""
     added: Annotated[tuple[PublishedFile, ...], Meta(max_length=CHANGES_MAX)]
     """The new files. Each replaces any earlier file of its name."""
     removed: Annotated[tuple[FileName, ...], Meta(max_length=CHANGES_MAX)]
+    """The names of removed files, as far as the sender remembers them."""
     checksum: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] | None
-    """The checksum of all of the publisher's files, or None if further changes follow."""
+    """The XOR of the first 63 bits of the SHA-256 of each of the sender's files, encoded as a
+    `PublishedFile` without `copy` and `dated_at`. It is None if further changes follow. A receiver
+    whose copy has another checksum asks for all files.
+    """
     oldest: Nanoseconds | None = None
     """The time before which all files have been removed, whether or not `removed` names them.
 
@@ -95,8 +109,11 @@ class OutputFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A file that a run has made, with the name under which it is to be published."""
 
     name: FileName
+    """The name under which the file is published."""
     cid: Cid_
+    """The CID of its content."""
     size: Count
+    """The file's size in bytes."""
 
 
 class ShardOutputs(msgspec.Struct, frozen=True, array_like=True):
@@ -105,6 +122,7 @@ class ShardOutputs(msgspec.Struct, frozen=True, array_like=True):
     job: Job_
     shard: ShardIndex
     maker: Node_
+    """The node that ran the shard."""
 
 
 class PublishOutputs(LastFieldOptional, frozen=True, tag="publish"):
@@ -121,19 +139,28 @@ class PublishOutputs(LastFieldOptional, frozen=True, tag="publish"):
     result: ShardIndex
     """The shard that the files belong to. It equals `shard`, unless that is a copy's number."""
     copies: Literal[1, 2]
+    """Number of nodes that are to hold each file."""
     owner: Node_ | None = None
-    """The operator to which the job belongs, or None for the sender's."""
+    """The operator to which the job belongs, or the job's home if its operator is unknown.
+
+    If it is omitted, that is the sender's operator.
+    """
     lost_sinks: Count | None = None
     """Number of sinks that the job has lost, or None if it has lost none."""
 
 
 class CopyOutputs(LastFieldOptional, frozen=True, tag="copy-outputs"):
-    """A maker's request that a node fetch a page of its outputs, and publish a second copy."""
+    """A maker's request that a node fetch a page of its outputs, and publish a second copy.
+
+    It is ignored unless the maker has sent it.
+    """
 
     optional_items = 3
 
     outputs: ShardOutputs
+    """The files that the message is about."""
     page: Count
+    """The number of this page of the files, from 0."""
     guardians: Annotated[tuple[Node_, ...], Meta(min_length=1, max_length=ASKED_MAX)]
     """The nodes to which `AskDelivered` goes, beginning with the job's coordinator."""
     made_at: Nanoseconds
@@ -141,6 +168,7 @@ class CopyOutputs(LastFieldOptional, frozen=True, tag="copy-outputs"):
     kept_at: Nanoseconds
     """Time at which the files are kept for good if no guardian has answered."""
     files: Annotated[tuple[OutputFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
+    """The files of the page."""
     is_foreign: bool | None = None
     """True if the job belongs to another operator than the maker's, otherwise None."""
     listing: Cid_ | None = None
@@ -153,7 +181,9 @@ class OutputsCopied(LastFieldOptional, frozen=True, tag="outputs-copied"):
     """The reply to `CopyOutputs`, which is sent once the files are on disk."""
 
     outputs: ShardOutputs
+    """The files that the message is about."""
     page: Count
+    """The `page` of the request."""
     code: Code
     """The code "ok", or the reason why the node keeps no copy."""
     is_temporary: bool | None = None
@@ -167,33 +197,59 @@ class AskDelivered(msgspec.Struct, frozen=True, array_like=True, tag="ask-delive
     """
 
     outputs: ShardOutputs
+    """The files that the message is about."""
     page: Count
+    """The page of the files, as in `CopyOutputs`. The maker sends 0 for all of its files."""
 
 
 class OutputsSettled(LastFieldOptional, frozen=True, tag="outputs-settled"):
-    """The reply to `AskDelivered`, which rests on committed rows only."""
+    """The reply to `AskDelivered`, which rests on committed rows only.
+
+    It is accepted only from a node that was named as a guardian.
+    """
 
     optional_items = 3
 
     outputs: ShardOutputs
+    """The files that the message is about."""
     page: Count
+    """The `page` of the request."""
     is_kept: bool
     """True if the maker's run was delivered, or False if the files must be withdrawn."""
     lost_sinks: Count | None = None
-    """Number of sinks that the job had lost by then, or None if the sender runs release 0.5.0."""
+    """Number of sinks that the job had lost by then, or None if the sender runs release 0.5.0.
+
+    A node that knows of more ignores the reply.
+    """
     listing: Cid_ | None = None
-    """The result of the delivered run, or None if it is not known to be one of this maker's."""
+    """CID of the delivered result, if it is known to be this maker's.
+
+    The maker's other runs are withdrawn.
+    """
     is_running: bool | None = None
-    """True if the job has not ended, so that the loss of its sink can still undo the delivery."""
+    """True if the job has not ended.
+
+    The node then goes on asking about one of the job's outputs, in case the sink is lost. Omitted
+    otherwise.
+    """
 
 
 class KeepCopies(msgspec.Struct, frozen=True, array_like=True, tag="keep-copies"):
-    """A holder's request that a node fetch outputs whose other copy is missing, and keep them."""
+    """A holder's request that a node fetch outputs whose other copy is missing, and keep them.
+
+    The receiver fetches the files from the sender and publishes them as second copies, without
+    replacing or displacing any file. The request is retransmitted with backoff.
+    """
 
     nonce: Nanoseconds
+    """A number that the reply repeats."""
     files: Annotated[tuple[OutputFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
+    """The files to keep."""
     is_new: bool
-    """True if the receiver replaces another holder, or False if it has had these files before."""
+    """True if the receiver replaces another holder.
+
+    Otherwise it skips the files that it has removed on purpose.
+    """
     is_foreign: bool
     """Whether the files' job belongs to another operator than the sender's."""
 
@@ -202,6 +258,7 @@ class CopiesKept(msgspec.Struct, frozen=True, array_like=True, tag="copies-kept"
     """The reply to `KeepCopies`, which is sent once the files are on disk."""
 
     nonce: Nanoseconds
+    """The `nonce` of the request."""
     code: Code
     """The code "ok", or the reason why the node keeps no copies."""
     removed: Annotated[tuple[FileName, ...], Meta(max_length=CHANGES_MAX)]
@@ -209,26 +266,44 @@ class CopiesKept(msgspec.Struct, frozen=True, array_like=True, tag="copies-kept"
 
 
 class DiscardOutputs(msgspec.Struct, frozen=True, array_like=True, tag="discard-outputs"):
-    """A coordinator's request that a node remove outputs which a later run has superseded."""
+    """A coordinator's request that a node remove outputs which a later run has superseded.
+
+    The holder obeys a node of its own operator from which it accepts jobs. There is no reply, and
+    the request is repeated until the holder's list lacks the files.
+    """
 
     files: Annotated[tuple[PublishedFile, ...], Meta(min_length=1, max_length=CHANGES_MAX)]
     """The files exactly as the receiver has listed them. Any other version stays."""
 
 
 class CheckCopies(msgspec.Struct, frozen=True, array_like=True, tag="check-copies"):
-    """A question from a holder of second copies to their other holder: which are surplus?"""
+    """A question from a holder of second copies to their other holder: which are surplus?
+
+    It changes nothing at the receiver, and any node may ask, as for a list of files. The request is
+    retransmitted with backoff.
+    """
 
     nonce: Nanoseconds
+    """A number that the reply repeats."""
     files: Annotated[tuple[OutputFile, ...], Meta(max_length=CHANGES_MAX)]
-    """A page of the copies, or none to ask only for the checksum."""
+    """A page of the copies, or none to ask only for the checksum.
+
+    The first request has none, and pages follow for as long as the checksums differ.
+    """
 
 
 class CopiesChecked(msgspec.Struct, frozen=True, array_like=True, tag="copies-checked"):
-    """The reply to `CheckCopies`. There is none while the answer for some file is open."""
+    """The reply to `CheckCopies`. There is none while the answer for some file is open.
+
+    The receiver removes only second copies that it has asked about and keeps for the sender.
+    """
 
     nonce: Nanoseconds
+    """The `nonce` of the request."""
     checksum: Annotated[int, Meta(ge=0, le=(1 << 32) - 1)]
-    """The CRC-32 of the sorted names of all files whose other copy the asking node should have."""
+    """The CRC-32 of the names of all files whose other copy the asking node should have, sorted and
+    joined by line feeds.
+    """
     surplus: Annotated[tuple[FileName, ...], Meta(max_length=CHANGES_MAX)]
     """The files of which the sender has the first copy, and a third node has the second."""
 

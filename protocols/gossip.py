@@ -36,7 +36,9 @@ class Held(msgspec.Struct, frozen=True, array_like=True):
     """A reference to one version of a statement: its tag (author and kind) and sequence number."""
 
     tag: Tag
+    """The tag of the statement's author and kind."""
     sequence: Count
+    """The sequence number of the newest such statement that the sender holds."""
 
 
 class Listed(Held, frozen=True, array_like=True):
@@ -55,6 +57,7 @@ class Span(msgspec.Struct, frozen=True, array_like=True):
     low: Tag
     """The first tag of the range. Its bits after the prefix are 0."""
     bits: Annotated[int, Meta(ge=0, le=TAG_BITS)]
+    """Length of the prefix, counted from the most significant of the 63 bits."""
     count: Count
     """Number of statements that the node holds in the range."""
     sum: Tag
@@ -74,6 +77,7 @@ class Digest(msgspec.Struct, frozen=True, array_like=True, tag="digest"):
     """
 
     spans: Annotated[tuple[Span, ...], Meta(max_length=DIGEST_SPANS_MAX)]
+    """One checksum for each range of tags that is compared."""
     roster: Name = ""
     """Hash of the roster (preloaded statements) that the checksums omit, or "" if they
     omit none.
@@ -87,8 +91,11 @@ class Listing(msgspec.Struct, frozen=True, array_like=True, tag="listing"):
     """
 
     low: Tag
+    """The first tag of the range, inclusive."""
     high: Tag
+    """The last tag of the range, inclusive."""
     held: Annotated[tuple[Listed, ...], Meta(max_length=DIGEST_ENTRIES_MAX)]
+    """The statements in the range, sorted by tag."""
     roster: Name = ""
     """Hash of the roster (preloaded statements) that the list omits, or "" if it omits none."""
 
@@ -97,25 +104,31 @@ class Have(msgspec.Struct, frozen=True, array_like=True, tag="have"):
     """An announcement of statements that the sender holds, which the receiver may request."""
 
     held: Annotated[tuple[Held, ...], Meta(max_length=DIGEST_ENTRIES_MAX)]
+    """The announced statements."""
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag="ask"):
     """A request for the statements with the given tags, which is answered with `Records`."""
 
     tags: Annotated[tuple[Tag, ...], Meta(max_length=DIGEST_ENTRIES_MAX)]
+    """The tags of the requested statements."""
 
 
 class Records(LastFieldOptional, frozen=True, tag="records"):
     """A batch of signed statements sent to a neighbour."""
 
     records: Annotated[tuple[Record, ...], Meta(max_length=RECORDS_MAX)]
+    """The signed statements."""
     hops: Annotated[int, Meta(ge=0, le=HOPS_EVERYWHERE)] = HOPS_EVERYWHERE
     """Number of further hops that the load beacons in this batch may travel past the receiver.
 
     All other statements spread through the whole mesh, and are sent with `HOPS_EVERYWHERE`.
     """
     hop_limits: Annotated[bytes, Meta(max_length=RECORDS_MAX)] | None = None
-    """One byte for each record, which replaces `hops` for it, or None if `hops` applies to all."""
+    """One byte for each record, in order, which replaces `hops` for that record.
+
+    It is sent only if the limits differ, and `hops` is then the highest of them.
+    """
 
     def with_hops(self) -> Iterator[tuple[Record, int]]:
         """Yield each record with the number of further hops that it may travel."""

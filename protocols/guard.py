@@ -3,6 +3,73 @@
 The guardians replicate one record, a set of rows, instead of a log. Each state of the record is
 identified by (term, version). A term has one leader, and only that leader creates new versions. A
 state is committed (`settled` on the wire) once a majority of the guardians have it on disk.
+
+The record of a job has these write-once rows:
+
+- `job/0`, `job/1` and so on: The job as submitted, split into pieces of 65,536 bytes.
+- `start`, `start/0` and so on: The start of a job with `outputs_of`: the nanoseconds by which it
+  must end before `ends_at`, and in pieces its shards, their inputs' names and its copies. They
+  replace those of `job/0`.
+- `founders`: A map from each of the first followers to the `incarnation` that it had reported
+  before the job existed, if any.
+- `unpassed`: The UTF-8 text of the warning that a shard has run without the files of earlier
+  stages, if one has.
+- `shard/N`: The accepted result of shard N.
+- `failed/N`: The last failure of shard N, which a job with `keep_going` has given up.
+- `sink/N`: The Nth replacement for a lost sink, counted from 1. Results delivered to it have the
+  keys `N/shard/M`.
+- `end`: The job's final status, the `Requester` if a user has cancelled it, and any warnings from
+  its run.
+
+The guardians of a service send the same messages on the port "service.guard", with `ends_at` 0 and
+the rows `service`, `register`, `register/...` and `end`.
+
+Elections and membership changes follow Raft:
+
+- A follower starts an election, beginning with a PreVote round, when the leader has been silent for
+  `ELECTION_TIMEOUT_NS` plus the delay that the contact plan predicts for the leader's next message.
+  That delay includes any wait for a contact. The PreVote and the vote each have their own timeout,
+  which allows for the round trip to the farthest member.
+- A node votes for at most one candidate in each term, and persists its vote before it replies. It
+  never votes for a candidate whose state is older than its own, nor while it hears from a leader.
+  It does vote for a candidate that it did not know as a guardian, if that candidate's state is not
+  older.
+- A node that deletes its copy of a job keeps the number of the newest state that it acknowledged,
+  and votes by that. A node without any record votes only if `incarnation` is its own, and it has
+  not evicted the job during that incarnation.
+- A node without any record stores states provisionally: it does not vote, and its replies have
+  `applicant` and count in no quorum. It is admitted once it holds the state of an append whose
+  `admits` equals its `applicant`, or a committed end.
+- A leader quotes an incarnation in `admits` if it is in the row `founders`, if the leader is the
+  only voter, or once a state that it wrote after hearing that incarnation is committed. While the
+  members outside `absent` are no majority, it is enough that every voter has stored that state.
+- If `admits` is omitted, a member without any record stores no state while `absent` omits it. The
+  leader adds it to `absent` once a state that was written after its reply is committed, or the job
+  has ended.
+- A service's leader may replace the row `register`, an array that begins with a CID or None, and
+  the rows `register/...`. A follower must have that blob, and the files of a running service's
+  `register/definition`, before it stores the state. The rows `register/state/0` to
+  `register/state/9` hold states of up to 16 KiB, and a follower that finds the CID among their
+  hashes does not wait for the blob. After a failed fetch, it neither replies nor restarts its
+  election timer until it has a blob or another leader.
+- A candidate that wins a majority rewrites its state in its own term, and acts as coordinator once
+  that state is committed.
+- Membership changes use joint consensus: the state that changes the members needs a majority of
+  both the old and the new members. A node becomes a member only if it has all rows and blobs and
+  has replied recently.
+- The leases of a new leader have epochs above (term - 1) x 2^20, so they supersede all leases of
+  earlier terms.
+- A guardian that knows that the job has ended answers `RequestVote` by sending the final state. If
+  no end is known `LAPSE_NS` after the job's deadline, the job's status becomes `unknown`.
+
+An idle group can sleep. Its leader offers `sleep_ns` in a heartbeat to a follower that is up to
+date. The follower accepts by adding that time to its election timeout and echoing it, and refuses
+more than 300 s. The leader's next heartbeat is due that long after the offer.
+
+Any further append, reply or vote request ends the sleep. A member must also wake if it suspects the
+other end or has no route to it, or if either has a new presence. A follower that wakes repeats its
+last reply with a `sleep_ns` of 0, and a sleeping leader answers with a heartbeat. That message may
+be older than an election, so the leader must not take it as proof that it still leads.
 """
 
 from __future__ import annotations
@@ -58,7 +125,9 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
     """One key-value pair of a job's replicated record."""
 
     key: Annotated[str, Meta(max_length=32)]
+    """The row's key."""
     value: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)]
+    """The row's content."""
 
 
 class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
@@ -72,14 +141,20 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
 
     job: Job_
     term: Term
+    """The leader's term."""
     version: Version
+    """The version of the state."""
     base: Version
     """The version that `rows` is a delta against; 0 for a full snapshot."""
     settled: Version
     """The newest version that the leader knows to be committed (Raft's `leaderCommit`)."""
     part: Annotated[int, Meta(ge=0, lt=SPLIT_PARTS_MAX)]
-    """Index of this message, from 0, among the `parts` messages that carry the state."""
+    """Index of this message among `parts`, from 0.
+
+    A state is stored only when all parts have arrived.
+    """
     parts: Annotated[int, Meta(ge=1, le=SPLIT_PARTS_MAX)]
+    """Number of messages into which the state is split."""
     members: Members
     """The voting members of the group; during joint consensus, the new members."""
     before: Members
@@ -87,6 +162,7 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     ends_at: Nanoseconds
     """The job's deadline, in mission time."""
     rows: Annotated[tuple[Row, ...], Meta(max_length=16_384)]
+    """This part's share of the rows that changed since `base`."""
     absent: Members | None = None
     """The members that are not known to hold the job and its files, or None if all do."""
     session: Session | None = None
@@ -97,9 +173,14 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     It is None if the sender runs release 0.5.0 or earlier.
     """
     successor: Node_ | None = None
-    """The member that is to start an election at once because the sender resigns, or None."""
+    """The member that is to start an election at once, because the leader of a service resigns
+    (Raft's TimeoutNow). The others may then vote.
+    """
     base_term: Term | None = None
-    """The term of `base` if it is an earlier one (Raft's `prevLogTerm`), or else None."""
+    """The term of `base`, if a new leader of a service sends a delta against the state that it
+    inherited (Raft's `prevLogTerm`). A follower without a state of the new term needs exactly that
+    state.
+    """
     sleep_ns: Nanoseconds | None = None
     """The time for which the leader offers to send no further heartbeat, or None."""
 
@@ -123,9 +204,10 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     behind: bool
     """Whether the follower lacks the delta's base version, so that it needs a full snapshot."""
     incarnation: Incarnation | None = None
-    """The follower's incarnation, or None if it has little room for further jobs.
+    """A number that changes whenever the follower may have lost track of what it acknowledged.
 
-    It is also None if either node runs release 0.3.0 or earlier.
+    It is chosen at random when the process starts. It is None if the follower has little room for
+    further jobs.
     """
     session: Session | None = None
     """The follower's session if it has stopped the group's election timer, else None."""
@@ -134,13 +216,26 @@ class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     applicant: Incarnation | None = None
     """The incarnation that the leader must admit before this follower counts, or None."""
     copying: bool | None = None
-    """True if the follower is a learner whose copy of the blobs is making progress, else None."""
+    """True if the follower is a learner whose copy of the blobs has advanced in the last 30 s.
+
+    The leader does not replace such a learner. Omitted otherwise.
+    """
     sleep_ns: Nanoseconds | None = None
     """The offered time that the follower has added to its election timeout, or 0 if it woke."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, array_like=True, tag="leading"):
-    """A leader's heartbeat for all groups in which it has offered quiescence to the receiver."""
+    """A leader's heartbeat for all groups in which it has offered quiescence to the receiver.
+
+    The idle groups of a leader and a follower may share one heartbeat. The leader offers this with
+    a `session` in a group's heartbeat, and the follower accepts with a `session` in its reply. Both
+    then stop that group's timers until its next write. The leader sends `NodeHeartbeat` every
+    `LEADER_HEARTBEAT_NS`, and the follower restarts the election timers of all these groups if that
+    stops.
+
+    A node must change its session when it restarts, and a leader also when it stops leading one of
+    the groups. A new session resumes the heartbeats and timers of all groups between the two nodes.
+    """
 
     session: Session
     """The leader's session. A new one withdraws the offers that were made in the previous one."""
@@ -162,6 +257,7 @@ class RequestVote(LastFieldOptional, frozen=True, tag="seek"):
 
     job: Job_
     term: Term
+    """The term that the candidate wants to lead."""
     held_term: Term
     """The term of the state that the candidate has stored (Raft's `lastLogTerm`)."""
     held_version: Version
@@ -171,7 +267,7 @@ class RequestVote(LastFieldOptional, frozen=True, tag="seek"):
     ends_at: Nanoseconds | None = None
     """The job's deadline, which tells it from another job with the same id, or None if unknown."""
     incarnation: Incarnation | None = None
-    """The incarnation that the receiver had before the job existed, or None if it is unknown."""
+    """The receiver's entry in the row `founders`. Omitted if it has none."""
 
 
 class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag="backed"):
@@ -185,23 +281,33 @@ class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag="backed"):
     trial: bool
     """Whether this answers a PreVote request."""
     granted: bool
+    """Whether the vote is granted."""
 
 
 class MemberRemoved(LastFieldOptional, frozen=True, tag="dismissed"):
     """A notice that the receiver is not in a job's Raft group as of state (term, version).
 
     The receiver deletes its copy of the job's record.
+
+    A guardian that has removed the job answers a request for its vote with this message too, unless
+    either node is the job's home.
     """
 
     job: Job_
     term: Term
+    """The term of a state in which the receiver is not a member."""
     version: Version
+    """The version of the state in which the receiver is not a member."""
     ends_at: Nanoseconds | None = None
     """The job's deadline, which tells it from another job with the same id, or None if unknown."""
 
 
 class JobExists(msgspec.Struct, frozen=True, array_like=True, tag="taken"):
-    """The reply to an `AppendRows` from a node that holds a different job with the same id."""
+    """The reply to an `AppendRows` from a node that holds a different job with the same id.
+
+    Jobs differ if their deadlines or their origins do. A leader that has not yet reported the job
+    as accepted refuses it with `job-exists`, and any other leader invites another node.
+    """
 
     job: Job_
     ends_at: Nanoseconds

@@ -27,6 +27,7 @@ class ReportedProblem(msgspec.Struct, frozen=True, array_like=True):
     """One problem in a `HealthReport`. Its advice does not travel, because the code implies it."""
 
     code: Code
+    """The kind of problem. A receiver shows a code that it does not know."""
     detail: Annotated[str, Meta(max_length=DETAIL_BYTES_MAX)]
     """A description of the problem, or of its latest occurrence."""
     since: Nanoseconds
@@ -40,14 +41,22 @@ class ReportedProblem(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HealthReport(msgspec.Struct, frozen=True, array_like=True, tag="health"):
-    """The gossip statement of a node's problems. An empty one says that they have ended."""
+    """The gossip statement of a node's problems. An empty one says that they have ended.
+
+    A node publishes none until it has a problem. In a lattice it has the hop limit of a presence.
+    """
 
     problems: Annotated[tuple[ReportedProblem, ...], Meta(max_length=PROBLEMS_MAX)]
+    """The author's own problems, then the wrong clocks that it has observed."""
 
 
 class HealthNotice(msgspec.Struct, frozen=True, array_like=True, tag="health-notice"):
-    """A report that a node in a lattice sends to the origins of its standing jobs."""
+    """A report that a node in a lattice sends to the origins of its standing jobs.
+
+    It is sent with every change, and repeated every hour for as long as the statement is.
+    """
 
     sequence: Count
     """The sequence number of the gossip statement with the same report."""
     report: HealthReport
+    """The sender's current problems."""

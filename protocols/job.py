@@ -44,6 +44,7 @@ from protocols.files import FileName
 from protocols.guard import InputsDigest, Members
 from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOptions
 from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt
+from protocols.removal import CancelRequest, JobsRemoved, RemoveJobs
 from protocols.runs import AskRuns, RunsReport
 from protocols.sketch import Sketch
 
@@ -95,7 +96,9 @@ class Probe(LastFieldOptional, frozen=True, tag="probe"):
     ask: Nanoseconds
     """An id that is unique among the sender's probes, which the `Bid` echoes."""
     kind: Kind
+    """The kind of work."""
     priority: JobPriority
+    """The job's priority. Higher priorities run first."""
     work_ns: WorkNanoseconds
     """Run time to reserve, which is the amount of work that the node is likely to be offered."""
     hold_ns: WorkNanoseconds
@@ -123,7 +126,10 @@ class Bid(msgspec.Struct, frozen=True, array_like=True, tag="bid"):
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
     """The node's relative compute speed. At 1.0 a shard takes its estimated run time."""
     behind_ns: Nanoseconds = 0
-    """Time for which the links that the probe crossed are busy with other transfers."""
+    """Time for which the links that the probe crossed are busy with other transfers.
+
+    It is the `behind_ns` in the `haul` of the probe's packet, or 0 if that had none.
+    """
 
 
 class Steal(LastFieldOptional, frozen=True, tag="steal"):
@@ -160,7 +166,11 @@ class Input(msgspec.Struct, frozen=True, array_like=True):
     """One input of a shard: the CID of a blob, and the node from which to fetch it."""
 
     cid: Cid_
+    """CID of the input blob."""
     node: Node_
+    """The blob's origin: the coordinator, the node that has published it or, for the output of
+    another shard, that shard's holder.
+    """
 
 
 def inputs_digest(inputs: Iterable[Input], passed: Iterable[PassedFiles] | None = None) -> bytes:
@@ -171,10 +181,15 @@ def inputs_digest(inputs: Iterable[Input], passed: Iterable[PassedFiles] | None 
 
 
 class Source(msgspec.Struct, frozen=True, array_like=True):
-    """Further nodes that have one of a shard's blobs, or are about to have it."""
+    """Further nodes that have one of a shard's blobs, or are about to have it.
+
+    The holder may fetch the blob from any of them.
+    """
 
     cid: Cid_
+    """CID of the blob."""
     nodes: Annotated[tuple[Node_, ...], Meta(max_length=HOLDERS_MAX)]
+    """The other holders."""
 
 
 Sources: TypeAlias = Annotated[tuple[Source, ...], Meta(max_length=SOURCED_BLOBS_MAX)]
@@ -182,12 +197,16 @@ Sources: TypeAlias = Annotated[tuple[Source, ...], Meta(max_length=SOURCED_BLOBS
 
 
 class PassedFiles(msgspec.Struct, frozen=True, array_like=True):
-    """The other files that an earlier shard left in `out/`, for a shard that takes its output."""
+    """The other files that an earlier shard left in `out/`, for a shard that takes its output.
+
+    The shard finds them in a folder such as `upstream-out/shard-0003`, which is named after the
+    earlier shard.
+    """
 
     position: Annotated[int, Meta(ge=0, le=INPUTS_MAX)]
     """The index of that shard's output among the message's `inputs`, whose node has the files."""
     shard: ShardIndex
-    """The earlier shard."""
+    """The earlier shard's index in the job."""
     archive: Cid_
     """The CID of the tar archive of the files."""
 
@@ -197,10 +216,15 @@ Passed: TypeAlias = Annotated[tuple[PassedFiles, ...], Meta(max_length=INPUTS_MA
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True):
-    """The bytes of some transfers, by the kind of link that they crossed."""
+    """The bytes of some transfers, by the kind of link that they crossed.
+
+    Bytes count once for each link. The receipt's signature does not cover them.
+    """
 
     up_bytes: Count = 0
+    """Bytes from the ground to a satellite."""
     down_bytes: Count = 0
+    """Bytes from a satellite to the ground."""
     laser_bytes: Count = 0
     """Bytes between satellites, counted once for each link."""
 
@@ -217,18 +241,25 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     shard: ShardIndex
     epoch: Epoch
     kind: Kind
+    """The kind of work."""
     model: Cid_ | None
     """The CID of the ONNX model or WebAssembly module to run, or None if there is none."""
     inputs: Annotated[tuple[Input, ...], Meta(max_length=INPUTS_MAX + 1)]
+    """The shard's input blobs, in order."""
     files: Files
+    """Files for the shard's "files" directory, whose origin is the coordinator."""
     command: Command
+    """The argument vector. For "wasm", the arguments that follow the program name."""
     limits: Limits
+    """The shard's resource limits."""
     estimate_ns: WorkNanoseconds
     """The shard's run time on a node of speed 1, as estimated in the job's specification."""
     lease_ns: WorkNanoseconds
+    """Time without a renewal after which the coordinator ends the lease."""
     ends_at: Nanoseconds
     """The job's deadline in mission time, at which the holder discards the shard."""
     priority: JobPriority
+    """The job's priority. Priority 9 runs first."""
     sketch: bool = False
     """Whether the holder must include a `Sketch` of the output in its `Finished` report."""
     state: Cid_ | None = None
@@ -259,13 +290,16 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     user: Name | None = None
     """The user whose share of the slots the shard counts against, or None for the node's owner."""
     sources: Sources | None = None
+    """Further holders of the shard's largest blobs."""
     passed: Passed | None = None
+    """The files that earlier stages pass to the shard."""
     is_turn: bool | None = None
     """True if the shard is a turn of a service, which may write answers; otherwise None."""
     quiet_presence: Nanoseconds | None = None
     """Issue time of the holder's presence if the lease is quiet, otherwise None.
 
     While that presence is current and the two nodes are in contact, the holder may renew rarely.
+    After its first renewal, it then renews a fifth as often.
     """
 
 
@@ -285,7 +319,9 @@ class InputsReady(LastFieldOptional, frozen=True, tag="feed"):
     The holder moves its slot reservation accordingly.
     """
     sources: Sources | None = None
+    """Further holders of these inputs, as in `Offer`."""
     passed: Passed | None = None
+    """The files that come with these inputs, as in `Offer`."""
 
 
 class Accept(msgspec.Struct, frozen=True, array_like=True, tag="accept"):
@@ -303,6 +339,7 @@ class Decline(msgspec.Struct, frozen=True, array_like=True, tag="decline"):
     shard: ShardIndex
     epoch: Epoch
     code: Code
+    """The reason, as an error code."""
     until: Nanoseconds = 0
     """Mission time from which the node could accept the shard, or 0 if that is unknown."""
 
@@ -318,11 +355,16 @@ class Leased(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Renew(LastFieldOptional, frozen=True, tag="renew"):
-    """A holder's periodic heartbeat to a coordinator, which extends the leases that it lists."""
+    """A holder's periodic heartbeat to a coordinator, which extends the leases that it lists.
+
+    It also stands for the `Accept` of each listed shard, so a holder accepts a batch of tiny shards
+    with one `Renew`, up to 10 ms after their offers.
+    """
 
     leases: Annotated[tuple[Leased, ...], Meta(max_length=SHARDS_RENEWED_MAX)]
+    """The leases that the node still holds."""
     is_resting: bool | None = None
-    """True if the holder will renew these leases rarely while nothing fails, or else None."""
+    """True if the holder asks for resting leases of 5 minutes. Omitted otherwise."""
 
 
 class NotLeader(msgspec.Struct, frozen=True, array_like=True, tag="heirs"):
@@ -333,36 +375,50 @@ class NotLeader(msgspec.Struct, frozen=True, array_like=True, tag="heirs"):
 
     job: Job_
     guardians: Members
+    """The job's guardians."""
 
 
 class NewGuardians(msgspec.Struct, frozen=True, array_like=True, tag="new-guardians"):
-    """A leader's notice to a shard's holder that the job's guardians differ from its offer's."""
+    """A leader's notice to a shard's holder that the job's guardians differ from its offer's.
+
+    The list replaces that of the offer. A holder takes it only from its coordinator or from a
+    guardian that it knows.
+    """
 
     job: Job_
     guardians: Members
+    """The job's guardians, including the invited ones."""
 
 
 class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
     """A new leader's notice that it takes over a lease that an earlier leader granted.
 
     The shard keeps running on its holder under the new `epoch`.
+
+    A coordinator also sends it to give back a shard whose lease has expired.
     """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
+    """The new epoch of the lease."""
     held: Epoch
     """The old epoch, under which the holder currently holds the shard."""
     guardians: Members
+    """The nodes that replicate the job, as in `Offer`."""
 
 
 class TurnOutput(msgspec.Struct, frozen=True, array_like=True):
-    """The answers and the standard error of one run of a service's turn."""
+    """The answers and the standard error of one run of a service's turn.
+
+    The receipt's signature does not cover it.
+    """
 
     answers: Annotated[bytes, Meta(max_length=ANSWERS_BYTES_MAX)] | None = None
-    """The content of the answers file, or None if the run has written none or has failed."""
+    """The content of `$MESHD_ANSWERS`, or None if the run has written no such file or has failed.
+    """
     stderr: Annotated[str, Meta(max_length=TURN_STDERR_MAX)] = ""
-    """The end of the program's standard error."""
+    """The end of the program's standard error. It begins with `[...]` if it is cut."""
 
 
 class TurnFault(msgspec.Struct, frozen=True, array_like=True):
@@ -391,9 +447,11 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     code: Code
     """The code "ok" on success, otherwise the error code of the failure."""
     message: Text
+    """A human-readable explanation of a failure."""
     output: Cid_ | None
     """The CID of the shard's output, which the holder stores, or None if the shard failed."""
     output_bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)]
+    """Size of the output."""
     wall_ns: Nanoseconds
     """Wall-clock duration of the run."""
     receipt: SignedReceipt | None = None
@@ -401,7 +459,11 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     sketch: Sketch | None = None
     """A sketch of the output for approximate comparison, or None unless the offer asked for one."""
     out_files: OutFiles | None = None
-    """The program's other files, or None for a model or a holder that discards them (0.2.0)."""
+    """CID of a tar archive of the program's other files in `out/`, which the holder stores.
+
+    It is empty if there are none, and omitted for a model. Verification compares it if both holders
+    send it.
+    """
     urgent: bool | None = None
     """True if the program has marked its result as urgent, otherwise None."""
     traffic: Traffic | None = None
@@ -415,7 +477,12 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
 
 
 class Overdue(msgspec.Struct, frozen=True, array_like=True, tag="overdue"):
-    """A holder's notice that a shard has been running for clearly longer than it expected."""
+    """A holder's notice that a shard has been running for clearly longer than it expected.
+
+    It is sent once the run has lasted 1.5 times its expected time, and at least `OVERDUE_MIN_NS`
+    longer than that time. It is repeated whenever the run's time has doubled, but is never sent
+    into a gap. The coordinator may start a backup copy.
+    """
 
     job: Job_
     shard: ShardIndex
@@ -428,12 +495,15 @@ class LogOutput(LastFieldOptional, frozen=True, tag="said"):
     """Text that a running shard has written since the holder's last such message.
 
     The text is from standard error, unless `stdout_offset` is set.
+
+    Delivery is best effort, and nothing depends on it.
     """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     text: Annotated[str, Meta(max_length=STDERR_CHARACTERS_MAX)]
+    """The text that the shard has written since the previous `LogOutput`."""
     stdout_offset: Count | None = None
     """Byte offset of `text` within standard output, or None if it is from standard error.
 
@@ -457,7 +527,9 @@ class CheckpointSaved(LastFieldOptional, frozen=True, tag="saved"):
     ran_ns: Nanoseconds
     """Total time for which the shard had run at the checkpoint, summed over all its holders."""
     inputs: InputsDigest | None = None
-    """The inputs of the run, or None if it has none or the holder runs release 0.3.0 or earlier."""
+    """The 16-byte BLAKE2b hash of the CIDs of the run's inputs, followed by the text
+    "shard:archive" of each of its `PassedFiles`, all joined in order. Omitted if it has none.
+    """
     wants_ack: bool | None = None
     """True if the holder asks for `CheckpointStored`, otherwise None."""
 
@@ -481,10 +553,14 @@ class OutputsPublished(LastFieldOptional, frozen=True, tag="published"):
     code: Code
     """The code "ok", or the reason why the outputs cannot be published."""
     message: Text = ""
+    """A human-readable explanation of a failure."""
     second: Node_ | None = None
     """The node that has the second copy, or None if the job asks for none."""
     is_temporary: bool | None = None
-    """Whether only room is lacking, which the removal of other data would make."""
+    """True if only room is lacking, which the removal of other data would make.
+
+    The coordinator then places the shard again with backoff, and charges no retry.
+    """
 
 
 UNLESS_BEGUN = "unless-begun"
@@ -502,12 +578,17 @@ class Release(LastFieldOptional, frozen=True, tag="release"):
 
     `code` gives the reason, for example that the result was delivered, the job was cancelled or the
     shard has moved to another node.
+
+    The codes "job-ended", "cancelled" and "deadline" mean that the whole job has ended, so the
+    holder also discards the other shards that it has of that job from that coordinator. The
+    coordinator still releases each of them.
     """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     code: Code
+    """The reason, as an error code."""
     more: (
         Annotated[tuple[tuple[ShardIndex, Epoch], ...], Meta(max_length=BATCH_SHARDS_MAX)] | None
     ) = None
@@ -525,14 +606,16 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     result: ShardIndex
     """The shard that the output belongs to.
 
-    It equals `shard`, unless `shard` is the number of a copy that was run for verification.
+    It equals `shard`, unless that is a verification or backup copy.
     """
     name: Name
     """The job's human-readable name."""
     shards: Count
     """Total number of results that the job delivers to the sink."""
     output: Cid_
+    """CID of the output."""
     holder: Node_
+    """The node from which to fetch the output."""
     home: Node_ | None = None
     """The node that originally accepted the job, or None if that is the sender.
 
@@ -541,7 +624,10 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     kind: Kind | None = None
     """The kind of work that produced the output, or None if the sender runs release 0.1.0."""
     out_files: OutFiles | None = None
-    """The program's other files, which the sink fetches too, or None if they are unknown."""
+    """The program's other files, which the sink fetches too, or None if they are unknown.
+
+    The sink confirms the result only when it has stored them.
+    """
     confirmed: Count | None = None
     """Number of the job's results that the sink has confirmed, or None if there is none to check.
 
@@ -566,7 +652,10 @@ class ResultStored(LastFieldOptional, frozen=True, tag="stored"):
     byte_hops: Count = 0
     """Network cost of delivering the output, in bytes multiplied by links crossed."""
     maker: Node_ | None = None
-    """The node that has published the files which `output` lists, or None for another result."""
+    """The `holder` from which the sink got `output`, if that is a listing.
+
+    Its run counts as the delivered one if the listings differ.
+    """
 
 
 class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfetched"):
@@ -576,69 +665,22 @@ class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfet
     shard: ShardIndex
     epoch: Epoch
     code: Code
-
-
-class Requester(msgspec.Struct, frozen=True, array_like=True):
-    """The party that has asked for a job to be cancelled or removed."""
-
-    node: Node_
-    """The node at which the request was made."""
-    user: Name | None = None
-    """The user's id, "" for the owner of that node's daemon, or None if it is unknown."""
-
-    @property
-    def log_fields(self) -> dict[str, str]:
-        """The fields with which an event names the requester."""
-        user = "unknown" if self.user is None else self.user or "owner"
-        return {"node": self.node, "user": user}
-
-
-class CancelRequest(LastFieldOptional, frozen=True, tag="cancel"):
-    """A guardian's request that the job's leader cancel it, on behalf of a user."""
-
-    job: Job_
-    ends_at: Nanoseconds
-    """The job's deadline, which tells it apart from another job with the same id."""
-    user: Name | None = None
-    """The user who asks, as in `Requester`."""
-
-
-REMOVED_AT_ONCE_MAX = 64
-"""Maximum number of jobs in one `RemoveJobs`."""
-
-RemovedJobs: TypeAlias = Annotated[tuple[Job_, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)]
-"""The identities of the first attempts at some jobs."""
-
-OutputFolders: TypeAlias = Annotated[tuple[FileName, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)]
-"""The folders of the published outputs of some jobs, each of the form PREFIX/JOB."""
-
-
-class RemoveJobs(LastFieldOptional, frozen=True, tag="remove"):
-    """A request that a guardian or a sink delete some ended jobs, with attempts and results."""
-
-    optional_items = 2
-
-    jobs: RemovedJobs
-    by: Annotated[tuple[Requester, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)] | None = None
-    """The requester of each removal, or None if the sender runs release 0.5.0."""
-    outputs: OutputFolders | None = None
-    """The folders whose outputs the receiver is to remove, or None if there are none."""
-
-
-class JobsRemoved(LastFieldOptional, frozen=True, tag="removed"):
-    """The acknowledgement of a `RemoveJobs`, which is sent once the deletions are on disk."""
-
-    jobs: RemovedJobs
-    outputs: OutputFolders | None = None
-    """The folders whose outputs have been removed, or None if there are none."""
+    """The reason, as an error code."""
 
 
 class AskKept(msgspec.Struct, frozen=True, array_like=True, tag="ask-kept"):
-    """A question to a sink, a maker, a home or a leader about what it keeps of a job."""
+    """A question to a sink, a maker, a home or a leader about what it keeps of a job.
+
+    A coordinator asks the makers of published outputs before their job completes, and a node that
+    retries a job asks its sink. A guardian also asks an ended job's home and leader before it sends
+    a user to them. A sink answers only the nodes of the job's operator. A maker does not answer
+    while it holds outputs of the job that it has not published yet.
+    """
 
     job: Job_
     """The job's running attempt for a maker, and its first attempt for any other node."""
     nonce: Nanoseconds
+    """A number that the reply repeats."""
     folder: FileName | None
     """The folder of the job's published outputs, or None to ask about its results."""
 
@@ -647,9 +689,13 @@ class ShardsKept(LastFieldOptional, frozen=True, array_like=True, tag="shards-ke
     """The reply to `AskKept`."""
 
     job: Job_
+    """The `job` of the request."""
     nonce: Nanoseconds
+    """The `nonce` of the request."""
     shards: Annotated[bytes, Meta(max_length=SPLIT_SHARDS_MAX // 8)]
-    """A little-endian bitmap, in which the bit of each kept shard is set."""
+    """A little-endian bitmap of the shards of which the node has a sound result, or a file or the
+    record of a publication.
+    """
     is_in_charge: bool | None = None
     """Whether the node has the job's record as its home or its coordinator.
 

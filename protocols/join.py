@@ -34,21 +34,43 @@ SECRET_BYTES = 32
 
 
 class Join(msgspec.Struct, frozen=True, array_like=True, tag="join"):
-    """A new node's request for a certificate, which is answered with `Certified` or `Failure`."""
+    """A new node's request for a certificate, which is answered with `Certified` or `Failure`.
+
+    The node has a token from `meshd operator invite`, which contains a secret of 32 bytes. The
+    daemon does not know the secret. It checks that `node` is the peer that sent the request
+    ("id-mismatch"), and relays the request to the command that waits for the invitation. That
+    command verifies the proof, signs one certificate and ends. No `Permit` may precede this
+    request.
+
+    The request fails with "unknown-invitation" if no command waits, and with "bad-token",
+    "invitation-expired" or "site-mismatch" if the command refuses it. A refused request does not
+    use up the invitation.
+    """
 
     invitation: Annotated[str, Meta(max_length=32)]
-    """The invitation's public id, by which the daemon finds the waiting command."""
+    """The invitation's public id, by which the daemon finds the waiting command.
+
+    It is the first 16 bytes, in lower-case hex, of the HMAC-SHA256 of "meshd/invitation/1" and a
+    newline, keyed with the secret.
+    """
     node: Node_
+    """Id of the node to certify."""
     site: Name
     """The satellite or ground station that the node will run as, or "" if it has none."""
     proof: Annotated[bytes, Meta(max_length=32)]
-    """HMAC-SHA256 of `node` and `site` under the invitation's secret."""
+    """The HMAC-SHA256 of "meshd/join/1", a newline and the msgpack array of `node` and `site`,
+    keyed with the secret.
+    """
 
 
 class Certified(msgspec.Struct, frozen=True, array_like=True, tag="certified"):
-    """The response to a `Join` that the operator has accepted."""
+    """The response to a `Join` that the operator has accepted.
+
+    The node verifies the certificate with the operator's id in its token.
+    """
 
     certificate: SignedCertificate
+    """The new node's certificate."""
 
 
 JoinStreamMessage: TypeAlias = Join | Certified | Failure

@@ -42,7 +42,9 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, tag="letter"):
     port: Name
     """Name of the mailbox at the destination from which an application reads the letter."""
     body: Annotated[bytes, Meta(max_length=LETTER_BYTES_MAX)]
+    """The application's data."""
     expires_at: Nanoseconds
+    """Time from which the letter is neither sent nor accepted."""
     stream: Name = ""
     """Name of the sender's ordered stream that the letter belongs to, or "" if it is unordered."""
     number: Count = 0
@@ -56,11 +58,18 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, tag="letter"):
 
 
 class Receipt(msgspec.Struct, frozen=True, array_like=True, tag="receipt"):
-    """The receiver's end-to-end acknowledgement of a letter."""
+    """The receiver's end-to-end acknowledgement of a letter.
+
+    It is sent to the letter's sender in a packet that is not durable.
+    """
 
     letter: Packet_
+    """The letter's id."""
     code: Code
-    """The code "ok" if the letter is or has been readable, otherwise why it was refused."""
+    """The code "ok" if the letter is on the receiver's disk and has become readable.
+
+    `stream-passed` is final. After any other code, the sender retries later.
+    """
 
 
 LetterMessage: TypeAlias = Letter | Receipt

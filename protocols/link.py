@@ -46,8 +46,11 @@ class Hello(LastFieldOptional, frozen=True, tag="hello"):
     """
 
     version: int
+    """The sender's protocol version, `VERSION`."""
     node: Node_
+    """The sender's node id. It must be the peer id that Noise authenticated."""
     name: Name
+    """The sender's human-readable name."""
     sky: Name
     """Hash of the constellation that the sender's contact plan is based on, or "" for none."""
     policy: Name
@@ -55,6 +58,7 @@ class Hello(LastFieldOptional, frozen=True, tag="hello"):
     standing: bool
     """Whether the sender wants the link to stay up outside planned contacts."""
     sent_at: Nanoseconds
+    """The sender's mission time."""
     answers: Nanoseconds = 0
     """The `sent_at` of the hello that this one answers, or 0 in a first hello."""
     certificate: SignedCertificate | None = None
@@ -62,7 +66,10 @@ class Hello(LastFieldOptional, frozen=True, tag="hello"):
     features: Annotated[tuple[Name, ...], Meta(max_length=FEATURES_MAX)] = ()
     """The optional link features that the sender supports. Unknown names are ignored."""
     pass_left_ns: Nanoseconds | None = None
-    """Time for which the sender's plan still expects this link, in an answer to another sky."""
+    """Time for which the sender's plan still expects this link.
+
+    It is present only in the answer to another sky, on a link that is not standing.
+    """
 
 
 class Bye(LastFieldOptional, frozen=True, tag="bye"):
@@ -73,15 +80,22 @@ class Bye(LastFieldOptional, frozen=True, tag="bye"):
     """
 
     code: Code
+    """The reason, as an error code."""
     message: Text
+    """A human-readable explanation."""
     renewal: SignedCertificate | None = None
-    """A renewal of the receiver's expired certificate, with which a new link will be accepted."""
+    """A renewal of the receiver's expired certificate, with which a new link will be accepted.
+
+    It is sent only with the code "certificate-expired".
+    """
 
 
 class Instance(msgspec.Struct, frozen=True, array_like=True, tag="instance"):
     """A link message that identifies one run of a daemon and describes its mission clock.
 
     It is sent only to nodes that advertise the feature "instance".
+
+    A node sends it just before it answers the first hello.
     """
 
     id: Name
@@ -103,9 +117,18 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="beat"):
     """A liveness probe on an idle link, or the reply to one.
 
     A probe is answered immediately, so the exchange also measures the round-trip time.
+
+    A daemon sends four probes on a new standing link even if that is busy, because a handshake
+    overestimates the delay. It announces at least 1 ms for such a link, so that noise does not make
+    a detour seem faster.
+
+    A probe may have a third field of padding bytes, which the receiver ignores. The ends of a
+    standing link measure its rates with probes that are at least 1,024 bytes larger than their
+    first hello. An end that measures sends its own first padded probe before it answers one.
     """
 
     sent_at: Nanoseconds
+    """The sender's mission time."""
     answers: Nanoseconds = 0
     """The `sent_at` of the probe that this heartbeat answers, or 0 if it is itself a probe."""
 

@@ -28,7 +28,9 @@ class PlannedOutage(msgspec.Struct, frozen=True, array_like=True, order=True):
     """An interval [begin, finish) of mission time in which a node will have no links."""
 
     begin: Nanoseconds
+    """Start of the outage."""
     finish: Nanoseconds
+    """End of the outage, which must be after `begin`."""
     lasers_only: bool = False
     """Whether only the links between satellites go down, while ground and standing links stay."""
     reason: Name = ""
@@ -40,9 +42,12 @@ class OutageSchedule(msgspec.Struct, frozen=True, array_like=True, tag="outages"
 
     Its wire tag is `outages/NODE`. An operator can therefore publish one schedule for each of its
     nodes, and releases that only carry the statement store it under the same key.
+
+    A record whose tag does not name its `node` is malformed.
     """
 
     node: Node_
+    """The node that will be out."""
     site: Name
     """Name of the node's satellite or ground station, or "" if it has none."""
     version: Nanoseconds
@@ -51,5 +56,6 @@ class OutageSchedule(msgspec.Struct, frozen=True, array_like=True, tag="outages"
     If both the node and its operator have published a schedule, the higher version counts.
     """
     outages: Annotated[tuple[PlannedOutage, ...], Meta(max_length=OUTAGES_MAX)]
+    """The outages. An empty list cancels them all."""
     certificate: SignedCertificate | None = None
     """The node's certificate, which names its operator, or None in an open mesh."""

@@ -42,21 +42,30 @@ Joules = Annotated[float, Meta(ge=0, le=1e15)]
 
 
 class WorkReceipt(LastFieldOptional, frozen=True):
-    """A record of the time, energy and network traffic that one run of a shard has used."""
+    """A record of the time, energy and network traffic that one run of a shard has used.
+
+    Its node must be the sender of the `Finished` that carries it, and its job, shard, epoch and
+    output must match that message.
+    """
 
     node: Node_
+    """The node that ran the shard."""
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     output: Cid_
+    """CID of the output."""
     output_bytes: Count
+    """Size of the output."""
     input_byte_hops: Count
     """Network cost of fetching the shard's inputs, in bytes multiplied by links crossed.
 
     Blobs that the node already had cost nothing.
     """
     ended_at: Nanoseconds
+    """Time at which the run ended."""
     wall_ns: Nanoseconds
+    """Wall-clock duration of the run."""
     energy_j: Joules | None = None
     """Energy that the run used, in joules, or None for a node on mains power."""
     battery_j: Joules | None = None
@@ -81,7 +90,9 @@ class SignedReceipt(msgspec.Struct, frozen=True, array_like=True):
     """
 
     receipt: Annotated[bytes, Meta(max_length=RECEIPT_BYTES_MAX)]
+    """A `WorkReceipt`, encoded as msgpack."""
     signature: Annotated[bytes, Meta(max_length=64)]
+    """The holder's Ed25519 signature."""
 
 
 _decode = msgspec.msgpack.Decoder(WorkReceipt).decode

@@ -69,6 +69,8 @@ class Power(msgspec.Struct, frozen=True, array_like=True):
 
     The forecast assumes that no further work is started. It therefore stays valid, and need not be
     republished, while the battery drains as expected.
+
+    Eclipses are not reported, because every node can compute them from the contact plan.
     """
 
     charge: Annotated[int, Meta(ge=0, le=100)]
@@ -86,11 +88,18 @@ class PowerStep(msgspec.Struct, frozen=True, array_like=True):
     """The speed and the `Power` that a node without work will have from the time `at` on."""
 
     at: Nanoseconds
+    """Time from which the step holds."""
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
+    """Relative compute speed, as in `Beacon`."""
     charge: Annotated[int, Meta(ge=0, le=100)]
+    """The forecast charge, as in `Power`."""
     temperature_k: Annotated[int, Meta(ge=0, le=1_000)]
+    """The forecast peak temperature, as in `Power`."""
     begins_at: Nanoseconds | None
-    """Time from which the node could start a shard, 0 if at once, or None if it cannot tell."""
+    """Time from which the node could start a shard, 0 if at once, or None if it cannot tell.
+
+    With None, a reader assumes a wait of a minute.
+    """
 
 
 PowerForecast: TypeAlias = Annotated[
@@ -100,7 +109,11 @@ PowerForecast: TypeAlias = Annotated[
 
 
 class Condition(msgspec.Struct, frozen=True, array_like=True):
-    """A node's measured battery charge, temperature and unfinished work, for placement rules."""
+    """A node's measured battery charge, temperature and unfinished work, for placement rules.
+
+    Only users' placement rules read it. Nodes of an earlier release ignore it, and relay it
+    unchanged.
+    """
 
     charge: Annotated[float, Meta(ge=0, le=1)] | None
     """The battery's state of charge, from 0 to 1, or None on mains power."""
@@ -111,12 +124,27 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
-    """A gossip statement of a node's current load, which coordinators use to place shards."""
+    """A gossip statement of a node's current load, which coordinators use to place shards.
+
+    A node publishes a beacon when its load differs from the `idle` load in its presence, repeats it
+    every 10 s while that lasts, and publishes one more when it is idle again. If a beacon has
+    `hold_ns`, its author adds that time to the 10 s, but still publishes any change at once. A node
+    without links signs only its latest beacon, once a link becomes ready.
+
+    If only its speed or power differs, a node sends a `forecast` instead of repeating the beacon.
+    Such a beacon is stale 25 s after its last step, at which the author publishes another unless
+    its load is the idle one. It lives until at least 30 s after that step, and no later beacon of
+    its author expires before it.
+
+    A node that announces its condition adds it to every beacon, and also publishes a beacon at
+    every full minute, whatever its load, hold time or forecast. A change of the condition alone
+    causes no beacon.
+    """
 
     optional_items = 5
 
     slots: Slots
-    """Number of shards that the node can run at the same time."""
+    """Number of slots. A shard occupies one for each of its `cores`."""
     running: Slots
     """Number of slots in use."""
     queued: Slots
@@ -136,7 +164,9 @@ class Beacon(LastFieldOptional, frozen=True, tag="beacon"):
     preemptible: Annotated[int, Meta(ge=0, le=9)] | None = None
     """The lowest priority of a running shard that has a checkpoint, or None if none has."""
     hold_ns: Nanoseconds | None = None
-    """Time by which the node postpones repeating this beacon, and readers extend its validity."""
+    """The time by which the author postpones repeating this beacon, and by which readers extend its
+    validity. Readers honour at most 300 s.
+    """
     condition: Condition | None = None
     """The node's condition at the time of issue, or None if the node does not announce it."""
 
@@ -145,6 +175,7 @@ class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):
     """The gossip statement with which a node announces its name, addresses and capabilities."""
 
     name: Name
+    """The node's human-readable name."""
     site: Name
     """Name of the node's satellite or ground station in the contact plan, or "" if it has none."""
     addresses: Annotated[tuple[Text, ...], Meta(max_length=ADDRESSES_MAX)]
@@ -158,24 +189,36 @@ class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):
     slot_w: Annotated[float, Meta(ge=0, le=1e9)] | None = None
     """Power that one shard draws at full speed, in watts, or None for a node on mains power."""
     features: Annotated[tuple[Name, ...], Meta(max_length=FEATURES_MAX)] = ()
-    """The features that the node supports beyond release 0.1.0 (see `protocols.features`)."""
+    """The features that the node supports, and what its machine offers (see `protocols.features`).
+    """
 
 
 class BookedRun(msgspec.Struct, frozen=True, array_like=True):
-    """The predicted times of a shard that a coordinator has leased across a gap in contact."""
+    """The predicted times of a shard that a coordinator has leased across a gap in contact.
+
+    A run is ignored after `ends_at`, and if it ends before `ready_at` or more than seven days
+    ahead.
+    """
 
     node: Tag
     """The tag (short hash) of the id of the node that is to run the shard."""
     priority: Annotated[int, Meta(ge=0, le=9)]
+    """The priority of the shard's job."""
     ready_at: Nanoseconds
     """Time at which the node has the offer and all inputs."""
     ends_at: Nanoseconds
+    """Predicted end of the run."""
 
 
 class Bookings(msgspec.Struct, frozen=True, array_like=True, tag="bookings"):
-    """A gossip statement of the work that a coordinator has placed on nodes out of contact."""
+    """A gossip statement of the work that a coordinator has placed on nodes out of contact.
+
+    A coordinator publishes it, at most every 2 s, when it adds such a shard or withdraws one whose
+    inputs have not arrived. It lists the runs that end last, at most 16 for each node and priority.
+    """
 
     runs: Annotated[tuple[BookedRun, ...], Meta(max_length=BOOKED_RUNS_MAX)]
+    """The booked runs. They replace those of the author's previous statement."""
 
 
 class StandingLink(msgspec.Struct, frozen=True, array_like=True):
@@ -190,7 +233,13 @@ class StandingLink(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LinkState(msgspec.Struct, frozen=True, array_like=True, tag="links"):
-    """A link-state advertisement that lists where a node's links differ from the contact plan."""
+    """A link-state advertisement that lists where a node's links differ from the contact plan.
+
+    Each end of a standing link lists the other in its `LinkState` while the link is up. Every
+    node's routing then includes a link in the direction from the author to that peer. The peer is
+    found by its tag among the nodes with a known presence. A node that publishes neither a presence
+    nor a link state can therefore be reached only by its direct neighbours.
+    """
 
     standing: Annotated[tuple[StandingLink, ...], Meta(max_length=STANDING_MAX)]
     """The node's links that are up without a planned contact."""
@@ -199,20 +248,33 @@ class LinkState(msgspec.Struct, frozen=True, array_like=True, tag="links"):
 
 
 class PassDeviation(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """An interval in which its author expects the link of a pass to differ from the plan."""
+    """An interval in which its author expects the link of a pass to differ from the plan.
+
+    A node ignores what others report about its own links, and routes over another link outside its
+    contact only if both ends report the same interval.
+    """
 
     peer: Tag
     """The tag (short hash) of the id of the node at the other end."""
     begin: Nanoseconds
+    """Start of the interval in which the link differs from the plan."""
     finish: Nanoseconds
+    """Time until which it is expected to differ."""
     is_up: bool
-    """Whether the link is up next to its contact. Otherwise it is missing during its contact."""
+    """True if the link is up in an interval that adjoins a contact.
+
+    False if it is missing in an interval with which a contact begins.
+    """
 
 
 class PassReport(msgspec.Struct, frozen=True, array_like=True, tag="passes"):
-    """A gossip statement of the passes of a node that are not as predicted."""
+    """A gossip statement of the passes of a node that are not as predicted.
+
+    Their links do not appear in its `LinkState`.
+    """
 
     deviations: Annotated[tuple[PassDeviation, ...], Meta(max_length=STANDING_MAX)]
+    """The deviations, sorted. They replace those of the author's previous statement."""
 
 
 class Suspicion(msgspec.Struct, frozen=True, array_like=True):
@@ -234,30 +296,51 @@ class SuspicionReport(msgspec.Struct, frozen=True, array_like=True, tag="doubts"
     """
 
     peers: Annotated[tuple[Suspicion, ...], Meta(max_length=SUSPICIONS_MAX)]
+    """The suspected neighbours, sorted by tag."""
 
 
 class Orbit(msgspec.Struct, frozen=True, array_like=True, tag="orbit"):
     """A gossip statement with new orbital elements (SGP4 mean elements) for one satellite.
 
     Angles are in degrees. The receiver must check that the elements describe a possible orbit.
+
+    An orbit that arrives after its `at` takes effect immediately. For each satellite, only the
+    latest statement of each author is considered. Among several authors, the elements with the
+    newest `epoch` win, where an epoch counts as no later than the `issued_at` of its statement.
     """
 
     at: Nanoseconds
-    """Mission time from which all nodes compute their contact plans with these elements."""
+    """Time from which all nodes compute their contact plans with these elements.
+
+    It must be a multiple of 600 s, and at most 7 days ahead.
+    """
     name: Name
+    """The satellite's name in the constellation that the nodes share."""
     norad_id: Count
     """The satellite's NORAD catalogue number, or 0 if it has none."""
     epoch: Nanoseconds
-    """The time to which the orbital elements refer."""
+    """The time to which the elements refer, at most one day after `at`."""
     inclination_deg: float
+    """Inclination, from 0 to 180."""
     raan_deg: float
+    """Right ascension of the ascending node."""
     eccentricity: float
+    """Eccentricity, at least 0 and less than 1."""
     argp_deg: float
+    """Argument of perigee."""
     mean_anomaly_deg: float
+    """Mean anomaly."""
     mean_motion_rev_day: float
+    """Mean motion in revolutions per day.
+
+    The resulting perigee must be above the Earth's surface.
+    """
     bstar: float = 0.0
+    """The B* drag term, per Earth radius."""
     ndot: float = 0.0
+    """Half of the first derivative of the mean motion, as in a TLE."""
     nddot: float = 0.0
+    """One sixth of the second derivative of the mean motion, as in a TLE."""
     line1: Annotated[str, Meta(max_length=TLE_LINE_MAX)] = ""
     """First line of the TLE from which the elements were read, or "" if there was none.
 
@@ -350,12 +433,15 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
     """A fact that a node or operator publishes through gossip, before it is signed."""
 
     author: Node_
+    """The node or operator that signs the statement."""
     sequence: Count
     """A number that increases with each of the author's statements. The highest of a kind wins."""
     issued_at: Nanoseconds
+    """Time at which the statement was signed."""
     ttl_ns: Nanoseconds
     """Time to live: the statement expires this long after `issued_at`."""
     body: Body
+    """The content, encoded with its tag first."""
 
 
 class CarriedStatement(Statement, frozen=True):
@@ -371,7 +457,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """
 
     statement: Annotated[bytes, Meta(max_length=RECORD_BYTES_MAX)]
+    """A `Statement`, encoded as msgpack."""
     signature: Annotated[bytes, Meta(max_length=64)]
+    """The author's 64-byte Ed25519 signature."""
 
 
 _decode = msgspec.msgpack.Decoder(Statement).decode

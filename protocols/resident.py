@@ -130,32 +130,59 @@ class ResidentState(StrEnum):
 
 
 class ResidentOrder(msgspec.Struct, frozen=True, array_like=True, tag="reside"):
-    """An origin's request to run, stop or remove a program. The answer is a `ResidentReport`."""
+    """An origin's request to run, stop or remove a program. The answer is a `ResidentReport`.
+
+    It is retransmitted until a report has at least its stamp, and repeated every 6 h and after a
+    new presence of the member.
+    """
 
     name: ResidentName
+    """The program's name."""
     stamp: Nanoseconds = 0
-    """The hybrid logical time of the user's command, or 0 to ask only for a report."""
+    """The hybrid logical time of the user's command, or 0 to ask only for a report.
+
+    A member answers any stamp but the highest with a report alone.
+    """
     goal: Goal = "run"
+    """The state to reach. A removal also deletes the program's folder."""
     version: Count = 0
     """The number by which users know `spec`."""
     spec: JobSpec | None = None
-    """The job to run, whose blobs the origin has, or None if nothing is to be started."""
+    """One command with the key `resident`, whose blobs the member fetches from the origin.
+
+    None starts nothing.
+    """
     takeover: Nanoseconds = 0
-    """The stamp of the command with which the origin has taken the program over, or 0."""
+    """The stamp of the command with which the origin has taken the program over, or 0.
+
+    A member moves another origin's copy to the sender if this is the highest that it has accepted
+    for the name. The higher node id breaks a tie.
+    """
     is_left_out: bool = False
-    """Whether the member must end its process and keep its folder, while the others run on."""
+    """Whether this member alone must end its process and keep its folder.
+
+    Such an order has the goal "run" and no `spec`.
+    """
 
 
 class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing"):
-    """A member's account of a program, which it retransmits until `ResidentReportSeen` arrives."""
+    """A member's account of a program, which it retransmits until `ResidentReportSeen` arrives.
+
+    It follows each order, each change and each new presence of the origin. A report whose `goal`
+    is None is not retransmitted.
+    """
 
     name: ResidentName
+    """The program's name."""
     booted_at: Nanoseconds
     """The time of the member's start. Only reports with the same value can be put in order."""
     sent_at: Nanoseconds
     """The time of the report, which increases strictly until the member restarts."""
     state: Code
-    """A `ResidentState`, a state of a later release, or the error code of a refusal."""
+    """A `ResidentState`, a state of a later release, or the error code of a refusal.
+
+    Only "running" proves a version.
+    """
     stamp: Nanoseconds
     """The stamp of the order that the member follows, or that it refuses."""
     goal: Goal | None = None
@@ -165,21 +192,32 @@ class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing
     version: Count = 0
     """The version that runs or has last run, or 0 if there is none."""
     restarts: Count = 0
+    """Number of failures of all versions."""
     error: Annotated[str, Meta(max_length=ERROR_CHARS_MAX)] = ""
+    """The last failure."""
     log: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] = ""
+    """The end of the program's output."""
     takeover: Nanoseconds = 0
     """The stamp of the takeover that has won if the state is `taken-over`, and otherwise 0."""
     metrics: ResidentMetrics = {}
-    """The numbers that the running process has set. They end with that process."""
+    """The finite numbers that the running process has set. They end with that process.
+
+    A name consists of ASCII letters, digits and `_`, and does not begin with a digit.
+    """
     rollback: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] = ""
     """The output of the ordered version's last run if that version is rolled back, or else ""."""
 
 
 class ResidentReportSeen(msgspec.Struct, frozen=True, array_like=True, tag="residing-seen"):
-    """An origin's acknowledgement of the report with the time `sent_at`."""
+    """An origin's acknowledgement of the report with the time `sent_at`.
+
+    If it is not the latest, a member with no report in flight sends another.
+    """
 
     name: ResidentName
+    """The program's name."""
     sent_at: Nanoseconds
+    """The `sent_at` of the report."""
 
 
 ResidentMessage: TypeAlias = ResidentOrder | ResidentReport | ResidentReportSeen

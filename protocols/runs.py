@@ -21,7 +21,10 @@ RunActivity: TypeAlias = Literal["fetching", "queued", "running", "done", "stopp
 
 
 class AskRuns(msgspec.Struct, frozen=True, array_like=True, tag="ask-runs"):
-    """A coordinator's question about a holder's runs of a job, answered with `RunsReport`."""
+    """A coordinator's question about a holder's runs of a job, answered with `RunsReport`.
+
+    The reply covers only the sender's own leases.
+    """
 
     job: Job_
     shard: ShardIndex | None
@@ -38,7 +41,9 @@ class ReportedRun(msgspec.Struct, frozen=True, array_like=True):
     shard: ShardIndex
     epoch: Epoch
     state: RunActivity
+    """The run's state."""
     ran_ns: Nanoseconds
+    """Duration of the run so far."""
     tail: Annotated[bytes, Meta(max_length=TAIL_BYTES_MAX)] = b""
     """The end of the output that no `LogOutput` has carried, in UTF-8."""
 
@@ -47,10 +52,15 @@ class RunsReport(LastFieldOptional, frozen=True, tag="runs"):
     """The reply to `AskRuns`, whose fields it repeats."""
 
     job: Job_
+    """The `job` of the request."""
     shard: ShardIndex | None
+    """The `shard` of the request."""
     tails: bool
+    """The `tails` of the request."""
     holder: Node_ | None
+    """The `holder` of the request."""
     runs: Annotated[tuple[ReportedRun, ...], Meta(max_length=REPORTED_RUNS_MAX)]
+    """The runs, longest first."""
     is_cut: bool = False
     """Whether runs or tails were left out for lack of room."""
     others: Annotated[tuple[Node_, ...], Meta(max_length=REPORTED_RUNS_MAX)] = ()

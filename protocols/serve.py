@@ -3,6 +3,16 @@
 The controller tells nodes to load replicas and tells clients where they are. Clients then send
 requests directly to the replicas: frames (sets of input tensors) to an ONNX model, and generation
 steps to a language model. All messages travel length-prefixed in a stream of the service "serve".
+
+A controller advertises the feature "model.KIND.NAME" in its presence. KIND is "onnx", "chat", or
+"embedding" for an "onnx" model that has a vocabulary.
+
+Every 200 ms, a client sends a heartbeat to each node from which it awaits a response. The heartbeat
+is a `Datagram` with the single byte `?`, and the reply is one with the byte `!`.
+
+The input and output tensors of a frame are encoded as a msgpack array of `[name, dtype, shape,
+data]` entries. The dtype is in NumPy's notation (such as `<f4`), and the data is in C order. The
+name "" refers to the model's first input.
 """
 
 from __future__ import annotations
@@ -61,9 +71,13 @@ Amount: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 
 
 class ModelPart(msgspec.Struct, frozen=True, array_like=True):
-    """The blobs of one ONNX graph, which is a whole model or one stage of a language model."""
+    """The blobs of one ONNX graph, which is a whole model or one stage of a language model.
+
+    A replica fetches them from the controller, or from a node to which that refers it.
+    """
 
     model: Cid_
+    """CID of the ONNX file."""
     weights: Cid_ | None = None
     """The CID of the graph's external weights file, or None if it has none."""
 
@@ -78,7 +92,9 @@ class ModelSpec(msgspec.Struct, frozen=True, array_like=True):
     two models with one name, the one with the higher id stays.
     """
     name: ModelName
+    """The name under which the model is served."""
     kind: Literal["onnx", "chat"]
+    """The kind: "onnx" for a model that processes frames, or "chat" for a language model."""
     parts: Annotated[tuple[ModelPart, ...], Meta(min_length=1, max_length=MODEL_STAGES_MAX)]
     """The model's pipeline stages in order; a single entry if the model is not split."""
     memory_bytes: Count
@@ -119,13 +135,21 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
     optional_items: ClassVar[int] = 2
 
     spec: ModelSpec
+    """The model to load."""
     stage: StageIndex
+    """Index of the model's stage, from 0."""
     term: Number = 0
-    """The number of the controller's term. One with a later term takes the replica over."""
+    """The `number` of the controller's `ControlTerm`.
+
+    A loaded replica passes to another controller if that one's (term, node id) is higher.
+    """
     accelerator: Accelerator | None = None
     """The accelerator on which the model must run, or None for the node's best one."""
     model: Number | None = None
-    """The id of the model, or None if it is that of `spec`."""
+    """The model's id, to which its terms and tombstones refer.
+
+    Omitted if it is the `id` of `spec`.
+    """
 
     @property
     def model_id(self) -> int:
@@ -133,18 +157,29 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
 
 
 class Unload(msgspec.Struct, frozen=True, array_like=True, tag="unload"):
-    """The controller's request that a node stop its replica of one stage of a model."""
+    """The controller's request that a node stop its replica of one stage of a model.
+
+    If the message is lost, the replica stops 300 s after its last `Load`.
+    """
 
     model: Number
+    """The `id` of the served model."""
     stage: StageIndex
+    """Index of the model's stage, from 0."""
 
 
 class ReplicaState(msgspec.Struct, frozen=True, array_like=True, tag="replica"):
-    """A node's report to the controller on the state and utilisation of one replica."""
+    """A node's report to the controller on the state and utilisation of one replica.
+
+    It is sent in reply to `Load`, and as soon as the replica becomes ready or fails.
+    """
 
     model: Number
+    """The `id` of the served model."""
     stage: StageIndex
+    """Index of the model's stage, from 0."""
     state: Literal["loading", "ready", "failed"]
+    """The replica's state."""
     busy: Annotated[float, Meta(ge=0, le=1)] = 0.0
     """Fraction of the time since the previous report that the replica spent computing."""
     batches: bool | None = None
@@ -152,6 +187,7 @@ class ReplicaState(msgspec.Struct, frozen=True, array_like=True, tag="replica"):
     code: Code = ""
     """The error code if the replica has failed, otherwise ""."""
     message: Text = ""
+    """A human-readable explanation of a failure."""
 
 
 # --- controller and clients -----------------------------------------------------------------------
@@ -174,16 +210,26 @@ class Locate(LastFieldOptional, frozen=True, array_like=True, tag="locate"):
     """A client's subscription to a model's directory, repeated for as long as it uses the model.
 
     The controller replies with the current `Directory`, and sends a new one whenever it changes.
+
+    A client sends it every second, and gets the changes for the next 10 s.
     """
 
     optional_items: ClassVar[int] = 2
 
     name: ModelName
+    """The name of the model."""
     usage: Usage
+    """The client's statistics."""
     is_probe: bool | None = None
-    """Whether the sender is no client, and so wants one reply and no replica."""
+    """Whether the sender only wants the model's summary, or its id because it controls or has ended
+    a model of this name. The controller then answers once and places no replica for it. Of two
+    models with one name, the lower id is stopped.
+    """
     version: Number | None = None
-    """The `ModelSpec.id` of a replaced version on which the client still has requests, or None."""
+    """The `id` of a replaced version on which the client still has requests.
+
+    The controller keeps it loaded, and answers with its directory, or not at all if it is gone.
+    """
 
 
 class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
@@ -192,7 +238,9 @@ class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
     """
 
     place: Name
+    """The name of the place that is served."""
     stage: StageIndex
+    """Index of the model's stage, from 0."""
     holder: Node_ | None = None
     """The node that serves the stage now, or None if there is none."""
     successor: Node_ | None = None
@@ -205,6 +253,9 @@ class ModelSummary(msgspec.Struct, frozen=True, array_like=True):
     """The state of a served model as its controller sees it, for listings on other nodes."""
 
     status: Literal["ready", "loading", "failed"]
+    """The status: "ready" once every stage has a ready replica, and otherwise "failed" if a replica
+    has failed.
+    """
     over: Annotated[tuple[Text, ...], Meta(max_length=ASSIGNMENTS_MAX)]
     """The names of the places over which the model is served."""
     serving: Annotated[tuple[Node_, ...], Meta(max_length=ASSIGNMENTS_MAX)]
@@ -221,9 +272,11 @@ class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"
     optional_items: ClassVar[int] = 3
 
     name: ModelName
+    """The name of the model."""
     spec: ModelSpec | None
     """The model's description, or None if the model is not being served."""
     assignments: Annotated[tuple[ReplicaAssignment, ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
+    """The replicas that are assigned to serve each stage for each place."""
     ready: Annotated[tuple[tuple[Node_, StageIndex], ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
     """The (node, stage) pair of every ready replica, including those without an assignment."""
     message: Text = ""
@@ -231,7 +284,10 @@ class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"
     summary: ModelSummary | None = None
     """The model's state, which only the answer to a probe has."""
     model: Number | None = None
-    """The id of the model, or None if it is that of `spec`."""
+    """The model's id.
+
+    Omitted if it is the `id` of `spec`, as it always is in the answer to a probe.
+    """
     is_retired: bool | None = None
     """Whether `spec` is a replaced version, which takes no new requests."""
 
@@ -245,14 +301,19 @@ class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"
 
 
 class ControlTerm(msgspec.Struct, frozen=True, array_like=True):
-    """One version of the decision on which nodes control a served model."""
+    """One version of the decision on which nodes control a served model.
+
+    Terms are ordered by `is_stopped`, `number`, `controller` and `standbys`, and the highest wins.
+    """
 
     model: Number
+    """The `id` of the served model."""
     number: Number
     """A counter that increases with every change."""
     origin: Node_
     """The node at which the model was served. It is the controller whenever it is able to be."""
     controller: Node_
+    """The node that controls the model."""
     standbys: Annotated[tuple[Node_, ...], Meta(max_length=STANDBYS_MAX)] = ()
     """The nodes that take over if the controller fails, in order of priority."""
     is_stopped: bool = False
@@ -269,21 +330,38 @@ class ReplicaPlacement(msgspec.Struct, frozen=True, array_like=True):
     """The replicas of a model, which a new controller inherits so that none has to move."""
 
     assignments: Annotated[tuple[ReplicaAssignment, ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
+    """The replica assignments of all places."""
     ready: Annotated[tuple[tuple[Node_, StageIndex], ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
     """The (node, stage) pair of every ready replica."""
 
 
 class ControlState(LastFieldOptional, frozen=True, array_like=True, tag="control"):
-    """The latest term that the sender knows. It serves as an update, a heartbeat and a reply."""
+    """The latest term that the sender knows. It serves as an update, a heartbeat and a reply.
+
+    A node sends it every second to each peer that has not reported the same term, and to the
+    controller as a heartbeat. A node that knows nothing of the model replies only if the term does
+    not make it a member.
+
+    A stopped term is a tombstone. It is also sent to the model's replicas and clients, and in
+    answer to any `Load`, `Directory` or other term of that model.
+    """
 
     term: ControlTerm
+    """The sender's term."""
     is_reply: bool
     """Whether this message answers another. If not, the receiver replies with its own term."""
     deployment: Tensors = b""
-    """The model's encoded deployment, or nothing if the receiver has it or does not need it."""
+    """A msgpack map with the keys of an entry of `models.json`, or empty if the receiver has it or
+    does not need it. The receiver keeps the later order of that and its own. Only nodes with the
+    feature `v11` are standbys of an updated model.
+    """
     placement: ReplicaPlacement | None = None
+    """The model's replicas as the sender knows them, or None in a heartbeat."""
     reason: Code | None = None
-    """The reason why a tombstone's model was cancelled, or None if its owner has stopped it."""
+    """Why the model of a stopped term was cancelled: "name-conflict" or "revoked".
+
+    Omitted if its owner has stopped it.
+    """
 
 
 # --- frames ---------------------------------------------------------------------------------------
@@ -293,22 +371,29 @@ class Infer(msgspec.Struct, frozen=True, array_like=True, tag="infer"):
     """A client's request that a replica run a model on one frame (one set of input tensors).
 
     The replica answers with `Inferred` or `Rejected`.
+
+    A client may send the same frame to several replicas.
     """
 
     model: Number
+    """The `id` of the served model."""
     session: Number
     """An id that the client chooses for its sequence of frames."""
     number: Number
     """Sequence number of the frame within its session."""
     inputs: Tensors
+    """The encoded input tensors."""
 
 
 class Inferred(msgspec.Struct, frozen=True, array_like=True, tag="inferred"):
     """A replica's response to `Infer`, with the output tensors for frame `number` of a session."""
 
     session: Number
+    """The session of the frame."""
     number: Number
+    """Sequence number of the frame."""
     outputs: Tensors
+    """The encoded output tensors."""
     wait_ns: Nanoseconds
     """Time that the frame spent in the replica's queue."""
     compute_ns: Nanoseconds
@@ -321,10 +406,15 @@ class Rejected(msgspec.Struct, frozen=True, array_like=True, tag="rejected"):
     """
 
     session: Number
+    """The session of the frame or step."""
     number: Number
     """The sequence number of the rejected frame, or the `attempt` of the rejected step."""
     code: Code
+    """The reason: "not-loaded" (retry on another replica), "over-quota", "replica-busy" or
+    "bad-input".
+    """
     message: Text
+    """A human-readable explanation."""
 
 
 # --- tokens ---------------------------------------------------------------------------------------
@@ -335,9 +425,13 @@ class Sampling(msgspec.Struct, frozen=True, array_like=True):
 
     The random number depends only on the seed and the token's position, so the same logits yield
     the same token on any node.
+
+    It is the first double from NumPy's Philox generator, with `seed` as the key and the new token's
+    position as the counter.
     """
 
     seed: Number
+    """The key of the random number generator."""
     temperature: Annotated[float, Meta(ge=0, le=2)]
     """Softmax temperature. A value of 0 always selects the most likely token."""
     top_p: Annotated[float, Meta(ge=0, le=1)] = 1.0
@@ -352,17 +446,28 @@ class Sampling(msgspec.Struct, frozen=True, array_like=True):
     field and the following ones.
     """
     mask: Annotated[bytes, Meta(max_length=MASK_BYTES_MAX)] = b""
-    """The allowed tokens as a zlib-compressed bitmap, lowest bit first, or empty to allow all."""
+    """The allowed tokens as a zlib-compressed bitmap, lowest bit first, or empty to allow all.
+
+    Tokens beyond its end are not allowed.
+    """
     repetition_penalty: Annotated[float, Meta(ge=0.01, le=100)] = 1.0
-    """The factor by which the logits of `repeated` are divided, or multiplied if negative."""
+    """The factor by which the logits of `repeated` are divided, or multiplied if they are negative,
+    before the biases are added.
+    """
     repeated: Annotated[tuple[TokenId, ...], Meta(max_length=CONTEXT_MAX)] = ()
-    """The distinct tokens of the sequence so far, or none if there is no repetition penalty."""
+    """The distinct tokens of the prompt and the response so far, or none if there is no repetition
+    penalty.
+    """
 
 
 class CachedPrefix(msgspec.Struct, frozen=True, array_like=True):
-    """The start of a prompt that an earlier session shares, so that its KV cache can be reused."""
+    """The start of a prompt that an earlier session shares, so that its KV cache can be reused.
+
+    A stage that no longer holds that session's KV cache sends a `CacheMiss`.
+    """
 
     session: Number
+    """The earlier session."""
     tokens: Position
     """Number of tokens, from the start, that are the same in both sessions."""
 
@@ -375,22 +480,25 @@ class Step(LastFieldOptional, frozen=True, array_like=True, tag="step"):
     """
 
     model: Number
+    """The `id` of the served model."""
     session: Number
     """An id that the client chooses for the response, which identifies its KV cache."""
     attempt: Number
     """A counter that the client increments on each retry, so that it can ignore stale errors."""
     client: Node_
+    """The node to which the sampled token and any errors are sent."""
     route: Annotated[
         tuple[tuple[Node_, Node_ | None], ...], Meta(min_length=1, max_length=MODEL_STAGES_MAX)
     ]
     """The nodes that run the model: a pair (serving node, standby or None) for each stage."""
     stage: StageIndex
+    """Index of the stage that is to process this step, from 0."""
     position: Position
     """Index of the step's first token in the sequence."""
     tokens: Position
     """Number of tokens in the step."""
     data: Tensors
-    """The stage's input: int64 token ids for the first stage, else float32 hidden states."""
+    """The input, little-endian: int64 token ids for stage 0, otherwise float32 hidden states."""
     sampling: Sampling | None = None
     """How to sample the next token, or None if the step only fills the KV cache."""
     silent: Annotated[tuple[Node_, ...], Meta(max_length=MODEL_STAGES_MAX)] = ()
@@ -404,12 +512,17 @@ class Step(LastFieldOptional, frozen=True, array_like=True, tag="step"):
 
 
 class SampledToken(msgspec.Struct, frozen=True, array_like=True, tag="drawn"):
-    """The token that the last stage of a language model has sampled, sent to the client."""
+    """The token that the last stage of a language model has sampled, sent to the client.
+
+    The client keeps the first token that arrives for each position.
+    """
 
     session: Number
+    """The session of the response."""
     position: Position
     """Index of the new token in the sequence, by which the client discards duplicates."""
     token: TokenId
+    """The token's id."""
     compute_ns: Nanoseconds
     """Total time that all stages spent computing the step."""
     is_copied: bool
@@ -423,28 +536,48 @@ class CacheMiss(msgspec.Struct, frozen=True, array_like=True, tag="miss"):
     """
 
     session: Number
+    """The session of the response."""
     attempt: Number
+    """The `attempt` of the step that missed."""
     held: Position
     """Number of tokens, from the start of the sequence, that the stage has in its KV cache."""
 
 
 class CacheRows(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
-    """KV cache entries for the tokens from `position` on, which a stage copies to its standby."""
+    """KV cache entries for the tokens from `position` on, which a stage copies to its standby.
+
+    The standby drops rows that would leave a gap in its cache.
+    """
 
     model: Number
+    """The `id` of the served model."""
     session: Number
+    """The session of the response."""
     stage: StageIndex
+    """Index of the model's stage, from 0."""
     position: Position
+    """Index of the token to which the first row belongs."""
     rows: Tensors
+    """Little-endian float32 values in C order.
+
+    The axes are: the key and the value of each layer, head, token, component.
+    """
 
 
 class DropCache(LastFieldOptional, frozen=True, array_like=True, tag="drop"):
-    """A client's notice that a response has ended, so that replicas can free its KV cache."""
+    """A client's notice that a response has ended, so that replicas can free its KV cache.
+
+    If the message is lost, the cache is freed after 60 s without use.
+    """
 
     model: Number
+    """The `id` of the served model."""
     session: Number
+    """The session of the response."""
     retain: bool | None = None
-    """Whether to keep the cache as a prefix for later requests, for as long as there is room."""
+    """Whether to keep the cache as a `CachedPrefix` for later requests, until its room is needed or
+    it is unused for 10 minutes.
+    """
 
 
 ServeMessage: TypeAlias = (

@@ -29,7 +29,16 @@ Number = Annotated[float, Meta(ge=-1e300, le=1e300)]
 
 
 class ArraySketch(msgspec.Struct, frozen=True, array_like=True):
-    """A random projection of one floating-point array, for estimating its distance to another."""
+    """A random projection of one floating-point array, for estimating its distance to another.
+
+    A complex number counts as two elements.
+
+    In sum k, the element at index i is negated if bit k of h(i) is set, where bit 0 is the least
+    significant. h(i) is the next output of a SplitMix64 generator whose state is i x
+    0x9E3779B97F4A7C15. The distance between two arrays is estimated as the root mean square of the
+    differences between their sums. The test vector `finished` contains the sketch of the single
+    array `y` = [3.0, 4.0].
+    """
 
     norm: Annotated[float, Meta(ge=0, le=1e300)]
     """The Euclidean (L2) norm of the array."""
@@ -38,7 +47,18 @@ class ArraySketch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Sketch(msgspec.Struct, frozen=True, array_like=True):
-    """A small summary of a model's output, for comparing it with others within a tolerance."""
+    """A small summary of a model's output, for comparing it with others within a tolerance.
+
+    `exact` is a 16-byte BLAKE2b hash. For each array of the output, in order, it covers:
+
+    1. The array's name, its NumPy type (such as `<f4`) and its shape as Python prints a tuple (such
+       as `(2,)`), each followed by a zero byte.
+    2. For an array that is not floating-point, its bytes in little-endian order.
+    3. For a floating-point array, the non-finite values in each block of 65,536 elements that has
+       any: first their indices in the array, as 8-byte little-endian integers, and then their
+       values as Python prints a list (such as `[nan, inf]`). These values count as 0 in the
+       `ArraySketch`.
+    """
 
     exact: Annotated[bytes, Meta(min_length=16, max_length=16)]
     """BLAKE2b hash of everything that must match exactly.

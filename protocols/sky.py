@@ -31,19 +31,43 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     number: Count
     """The number by which people refer to the version. Two authors can choose the same one."""
     at: Nanoseconds
-    """Mission time from which all nodes compute their contact plans with this version."""
+    """Mission time from which all nodes compute their contact plans with this version.
+
+    It is a multiple of ten minutes, and at most a week and a minute after the statement's
+    `issued_at`.
+    """
     issued_at: Nanoseconds
-    """The time of publication, which orders the versions that take effect together."""
+    """The time of publication, which orders the versions that take effect together.
+
+    It is at most a minute after the statement's `issued_at`.
+    """
     cid: Cid_
-    """The blob that holds the version's changes."""
+    """The blob of its changes, which are msgpack compressed with Zstandard.
+
+    It changes when the author compacts the version.
+    """
     size: Annotated[int, Meta(ge=1, le=VERSION_BYTES_MAX)]
-    """The size of that blob in bytes."""
+    """The size of that blob in bytes. A blob of another size changes nothing."""
 
 
 class SkyManifest(msgspec.Struct, frozen=True, array_like=True, tag="sky"):
-    """A gossip statement that lists all versions of the sky from one author that still matter."""
+    """A gossip statement that lists all versions of the sky from one author that still matter.
+
+    It is announced as soon as a link opens. Its time to live must be at least `SKY_TTL_NS`, and
+    nobody renews it.
+
+    A node uses a manifest only once it has stored all of its blobs, and uses the author's previous
+    one until then. For each operator, or in an open mesh, it uses at most `AUTHORS_MAX` manifests
+    that are not empty, with `SKY_BYTES_MAX` bytes of blobs. It takes them in this order, and skips
+    those that do not fit: authors that may change only their own orbit come last, then the oldest
+    `issued_at` of a listed version decides, then the author's id.
+
+    An author that receives a manifest of its own that it had forgotten publishes a new one, with
+    the versions of that manifest and those that it has issued since.
+    """
 
     versions: Annotated[tuple[ListedVersion, ...], Meta(max_length=VERSIONS_MAX)]
+    """The versions, pending or in effect. No two have the same `number`, `at` and `issued_at`."""
     certificate: SignedCertificate | None = None
     """The certificate of the node that is the author, or None for an operator or an open mesh."""
 
@@ -60,10 +84,16 @@ class HeldManifest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SkyHoldings(msgspec.Struct, frozen=True, array_like=True, tag="sky-held"):
-    """A gossip statement of the manifests that a node uses, and whose blobs it can serve."""
+    """A gossip statement of the manifests that a node uses, and whose blobs it can serve.
+
+    A node publishes none until a manifest exists.
+    """
 
     manifests: Annotated[tuple[HeldManifest, ...], Meta(max_length=HOLDINGS_MAX)] = ()
+    """The manifests, without empty ones."""
     uplink_since: Nanoseconds = 0
-    """Time since which this satellite has been fetching a version from the ground, or 0."""
+    """The time since which the author, a satellite, has been fetching a version from the ground, or
+    0. Satellites that reach it by lasers leave the uplink to it, for at most `UPLINK_CLAIM_NS`.
+    """
     is_stalled: bool = False
     """Whether the node's fetches keep failing, so that others should not wait for it."""

@@ -34,19 +34,31 @@ MESSAGE_CHARS_MAX = 255
 
 
 class StandingOrder(LastFieldOptional, frozen=True, array_like=True, tag="stand"):
-    """An origin's request to run a program on each matching file that the receiver publishes."""
+    """An origin's request to run a program on each matching file that the receiver publishes.
+
+    It is answered with `StandingReport`, retransmitted until the state is neither unknown nor
+    "fetching", and repeated every 6 h and after a new presence of the member.
+    """
 
     optional_items = 2
 
     job: Job_
     """The job's identity, which differs between two jobs that had the same name."""
     pattern: FileName
+    """The pattern of the files' names."""
     since: Nanoseconds
     """Mission time from which published files count, even if the order arrives later."""
     spec: JobSpec
-    """A job of one shard, which gets a file as its input. The origin has the job's blobs."""
+    """The program: one shard without an input, stages, verification or placement.
+
+    The member fetches its blobs from the origin.
+    """
     version: Count = 1
-    """The number of the program. A member replaces its program by one with a higher number."""
+    """The number of the program, by default 1.
+
+    A member replaces its program by one with a higher number, once that has arrived, and keeps its
+    `pattern` and `since`.
+    """
     removes_files: bool = False
     """Whether the member removes each file that has a result and that no other job needs."""
     issued_at: Nanoseconds | None = None
@@ -62,11 +74,19 @@ class StandingOrder(LastFieldOptional, frozen=True, array_like=True, tag="stand"
 
 
 class StandingStop(msgspec.Struct, frozen=True, array_like=True, tag="halt"):
-    """An origin's request to cancel the runs of a standing job, and to take no further files."""
+    """An origin's request to cancel the runs of a standing job, and to take no further files.
+
+    Files without a result get the code "cancelled". The request is retransmitted until the state is
+    "stopped".
+    """
 
     job: Job_
+    """The standing job's identity."""
     discard: bool = False
-    """Whether results that the origin has not collected are deleted as well."""
+    """Whether the member deletes its results too, and does not answer.
+
+    This is the reply to a report on a job that the origin does not know.
+    """
 
 
 class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
@@ -75,17 +95,23 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
     task: Job_
     """The id of the job that ran on the member. It is a hash of the standing job and the file."""
     file: FileName
+    """The file's name."""
     input: Cid_
     """The CID of the file, which stays on the member."""
     published_at: Nanoseconds
     """The time of the file's publication on the member's steady clock."""
     finished_at: Nanoseconds = 0
+    """Time at which the run ended."""
     code: Code = ""
     """The code "ok" or an error code. It is "" only in the member's store, before the run ends."""
     message: Annotated[str, Meta(max_length=MESSAGE_CHARS_MAX)] = ""
+    """The end of the failure's explanation."""
     output: Cid_ | None = None
+    """CID of the output, which the origin fetches from the member; None for a failure."""
     out_files: OutFiles = ()
+    """The program's other files, as in `Finished`."""
     urgent: bool = False
+    """Whether the program has marked the result as urgent."""
     version: Count = 0
     """The version of the program that made the outcome, or 0 from a node of release 0.4.0."""
     dated_at: Nanoseconds = 0
@@ -98,13 +124,20 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StandingReport(LastFieldOptional, frozen=True, array_like=True, tag="outcomes"):
-    """A member's answer to an order or a stop, and its announcement of results."""
+    """A member's answer to an order or a stop, and its announcement of results.
+
+    It is retransmitted in every contact while results are uncollected.
+    """
 
     optional_items = 2
 
     job: Job_
+    """The standing job's identity."""
     state: Code
-    """One of "fetching", "running", "stopping" and "stopped", or the code of a refusal."""
+    """One of "fetching", "running", "stopping" and "stopped", or the code of a refusal or a wait.
+
+    An example of such a code is "store-full".
+    """
     waiting: Count = 0
     """Number of files whose runs have not ended."""
     uncollected: Count = 0
@@ -112,23 +145,36 @@ class StandingReport(LastFieldOptional, frozen=True, array_like=True, tag="outco
     skipped: Count = 0
     """Number of files that an earlier release has left out, because the backlog was full."""
     outcomes: Annotated[tuple[FileOutcome, ...], Meta(max_length=OUTCOMES_MAX)] = ()
+    """Some of the 32 oldest urgent results and of the 32 oldest others."""
     ordered: Count = 1
     """The version of the latest order that the member has received."""
     version: Count = 0
     """The version of the program that runs, or 0 if the member has none or does not say."""
     oldest_at: Nanoseconds = 0
-    """Time of the oldest file whose result the member may still announce, or 0 if not given."""
+    """The earliest `published_at` of any outcome that the member may still announce, or 0.
+
+    The origin needs no record of earlier ones.
+    """
     issued_at: Nanoseconds | None = None
-    """The `issued_at` of the latest order that the member has received."""
+    """The `issued_at` of the order that `ordered` names, and omitted like it.
+
+    If that order is not the origin's, has at least its version, and predates a user's latest
+    replacement, the origin sends its program again with a higher version.
+    """
     incarnation: Nanoseconds | None = None
-    """A number that changes when the member accepts the job anew, or is restored from a backup."""
+    """A number that changes when the member accepts the job anew, or is restored from a backup.
+
+    The origin then reports `standing-reset`. It is omitted if the member does not have the job.
+    """
 
 
 class ResultsCollected(msgspec.Struct, frozen=True, array_like=True, tag="collected"):
     """An origin's confirmation that results are on its disk, so the member may delete them."""
 
     job: Job_
+    """The standing job's identity."""
     tasks: Annotated[tuple[Job_, ...], Meta(max_length=OUTCOMES_MAX)]
+    """The `task` of each result."""
 
 
 StandingMessage: TypeAlias = StandingOrder | StandingStop | StandingReport | ResultsCollected

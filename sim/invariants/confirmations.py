@@ -41,9 +41,10 @@ from protocols.errors import ProtocolError
 from protocols.files import FILE_PORT, CopiesChecked, CopiesKept, OutputsCopied, OutputsSettled
 from protocols.forward import Accepted
 from protocols.guard import AppendReply, AppendRows, VoteReply
-from protocols.job import CheckpointStored, JobsRemoved, OutputsPublished, ResultStored, ShardsKept
+from protocols.job import CheckpointStored, OutputsPublished, ResultStored, ShardsKept
 from protocols.letter import Receipt
 from protocols.recovery import RECOVERY_PORT, RecordPage
+from protocols.removal import JobsRemoved
 from protocols.renewal import RENEWAL_PORT, RenewalAnswer
 from protocols.resident import RESIDENT_PORT, ResidentReport, ResidentReportSeen
 from protocols.service import SERVICE_CALL_PORT, ServiceReply

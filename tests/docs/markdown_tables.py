@@ -64,10 +64,15 @@ def constant(path: str) -> Any:
     """Return the value of `package:NAME`, or the default value of `package:Record.field`."""
     package, _, names = path.partition(":")
     name, _, field = names.partition(".")
+    value = getattr(importlib.import_module(defining_module(package, name)), name)
+    return value.__dataclass_fields__[field].default if field else value
+
+
+def defining_module(package: str, name: str) -> str:
+    """Return the one module of a package that defines a constant or a class."""
     modules = [module for module, defined in _definitions(package) if name in defined]
     assert len(modules) == 1, f"{name} is in {modules or 'no module'} of {package}"
-    value = getattr(importlib.import_module(modules[0]), name)
-    return value.__dataclass_fields__[field].default if field else value
+    return modules[0]
 
 
 @cache

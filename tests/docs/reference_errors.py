@@ -17,6 +17,7 @@ import typer
 import meshd.cli
 from tests.docs.error_codes_mesh import MESH_CODES
 from tests.docs.error_codes_simulation import SIMULATION_CODES
+from tests.docs.error_codes_wire import WIRE_CODES
 from tests.docs.error_codes_work import WORK_CODES
 from tests.docs.markdown_tables import code, page, table
 
@@ -71,7 +72,7 @@ def render() -> str:
         *sections,
         "## Codes between nodes\n\nNodes also use codes when they reject each other's packets, "
         "shards and statements. These appear in `meshd events`, `meshd peers` and `meshd job "
-        "explain`, and are explained in [Protocol](protocol.md).",
+        "explain`, and are explained in [Protocol messages](protocol-messages.md#error-codes).",
     )
 
 
@@ -79,11 +80,11 @@ def render_daemon_codes() -> str:
     """Return the codes that are raised, or are in the manual's tables for daemons, one per line."""
     codes = {name for section in (MESH_CODES | WORK_CODES).values() for name in section}
     codes |= raised_codes({*ERRORS, "ProtocolError", "Problem"})
-    for name in ("protocol.md", "health.md"):
-        text = (ROOT / "docs" / "reference" / name).read_text(encoding="utf-8")
-        for rows in re.findall(r"(?m)^\| code \|.*\n((?:\|.*\n)+)", text):
-            first_column = "".join(row.split("|")[1] for row in rows.splitlines())
-            codes.update(re.findall(r"`([a-z0-9-]+)`", first_column))
+    codes |= WIRE_CODES.keys()
+    text = (ROOT / "docs" / "reference" / "health.md").read_text(encoding="utf-8")
+    for rows in re.findall(r"(?m)^\| code \|.*\n((?:\|.*\n)+)", text):
+        first_column = "".join(row.split("|")[1] for row in rows.splitlines())
+        codes.update(re.findall(r"`([a-z0-9-]+)`", first_column))
     return "".join(f"{name}\n" for name in sorted(codes))
 
 

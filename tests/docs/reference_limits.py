@@ -27,7 +27,7 @@ Every queue, table and message has a maximum size, so nothing grows without boun
 would exceed a limit either waits or is rejected with an [error code](errors.md). The limits on this
 page are fixed. The configurable ones (slots, disk space for blobs and the size of a recording) are
 in [Configuration](config.md), and the limits on individual message fields are in
-[Protocol](protocol.md)."""
+[Protocol messages](protocol-messages.md)."""
 """The opening text of the limits page."""
 
 

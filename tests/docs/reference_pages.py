@@ -14,6 +14,7 @@ from tests.docs import (
     reference_http_api,
     reference_limits,
     reference_metrics,
+    reference_protocol,
     reference_python_names,
     reference_scenario_keys,
 )
@@ -28,6 +29,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "metrics.md": reference_metrics.render,
     "limits.md": reference_limits.render,
     "errors.md": reference_errors.render,
+    "protocol-messages.md": reference_protocol.render,
     "security.md": reference_access.render,
     "python-names.md": reference_python_names.render,
     "scenario-keys.md": reference_scenario_keys.render,

@@ -1,4 +1,4 @@
-// Section 8 of docs/reference/protocol.md: what a client asks of one daemon, one request a stream.
+// "Requests of clients" in docs/reference/protocol.md: what a client asks of one daemon, one request a stream.
 import { CID } from 'multiformats/cid'
 import { sha256 } from 'multiformats/hashes/sha2'
 import { Frames, frame, pack } from './wire.mjs'

@@ -1,4 +1,4 @@
-// Sections 2 to 4 and 7 of docs/reference/protocol.md: a neighbour, as little of one as the page allows.
+// "Links", "Packets", "Gossip" and "Letters" in docs/reference/protocol.md: a neighbour, as little of one as the page allows.
 import { createHash, randomBytes } from 'node:crypto'
 import { peerIdFromString } from '@libp2p/peer-id'
 import { Pairs } from './pairs.mjs'

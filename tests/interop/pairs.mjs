@@ -1,4 +1,4 @@
-// "Source authentication" and "Encryption" in section 3 of docs/reference/protocol.md: the keys that two nodes have in common.
+// "Source authentication" and "Encryption" in docs/reference/protocol.md: the keys that two nodes have in common.
 import {
   createCipheriv, createDecipheriv, createHash, createHmac, createPrivateKey, createPublicKey,
   diffieHellman, hkdfSync, randomBytes

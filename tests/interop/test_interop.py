@@ -1,6 +1,6 @@
 """A js-libp2p peer and daemons: each dials the other and is heard.
 
-The peer is written from docs/reference/protocol.md alone.
+The peer is written from docs/reference/protocol.md and protocol-messages.md alone.
 
 `make interop` installs what the peer needs and runs this.
 """

@@ -1,4 +1,4 @@
-// Section 1 of docs/reference/protocol.md: frames of msgpack over a libp2p stream.
+// "Transport" in docs/reference/protocol.md: frames of msgpack over a libp2p stream.
 import { decode, encode } from '@msgpack/msgpack'
 
 export const FRAME_BYTES_MAX = 262_144

@@ -1,18 +1,78 @@
-"""Formats the type of a message field in the notation of docs/reference/protocol.md."""
+"""Finds all messages of the protocol, and formats the types of their fields for the manual."""
 
 from __future__ import annotations
 
+import importlib
+import pkgutil
+from collections.abc import Iterator
 from enum import Enum
+from functools import cache
 from typing import Any
 
 from msgspec import inspect as types
 
+import protocols
+from protocols.certificate import Certificate
+from protocols.codecs import Codec
+from protocols.receipt import WorkReceipt
+from protocols.record import Statement
+
+EMBEDDED = (Statement, Certificate, WorkReceipt)
+"""The structs that messages carry as bytes, because a signature covers them."""
+
 WRITTEN_OUT = {
     "JobSpec.verify": '"none", "dup", "spot:" and a share, "vote:" and 3, 5, 7 or 9',
     "File.path": "str of 1 to 255",
-    "Packet.mac": "bin of 16",
+    "Packet.mac": "bin of 15 or 16",
 }
 """Type descriptions for the fields whose constraints go beyond their type annotations."""
+
+
+@cache
+def codecs() -> list[Codec[Any]]:
+    """Return the codec of every channel, whichever module of `protocols` defines it."""
+    names = (each.name for each in pkgutil.iter_modules(protocols.__path__, "protocols."))
+    values = (value for name in names for value in vars(importlib.import_module(name)).values())
+    return list(dict.fromkeys(value for value in values if isinstance(value, Codec)))
+
+
+@cache
+def kinds() -> dict[str, Any]:
+    """Return every message type, keyed by its wire tag."""
+    unions = [codec._decoder.type for codec in codecs()]
+    messages = [kind for union in unions for kind in getattr(union, "__args__", (union,))]
+    return {kind.__struct_config__.tag: kind for kind in messages}
+
+
+@cache
+def structs() -> dict[str, Any]:
+    """Return all message types and nested structs by name, including those embedded as bytes."""
+    waiting = [*kinds().values(), *EMBEDDED]
+    known: dict[str, Any] = {}
+    while waiting:
+        kind = waiting.pop()
+        if kind.__name__ not in known:
+            known[kind.__name__] = kind
+            waiting += [part for field in fields_of(kind) for part in _records(field.type)]
+    return known
+
+
+def fields_of(struct: Any) -> tuple[types.Field, ...]:
+    """Return the fields of a struct, in the order of their encoding."""
+    info = types.type_info(struct)
+    assert isinstance(info, types.StructType)
+    return info.fields
+
+
+def _records(kind: types.Type) -> Iterator[Any]:
+    """Yield the struct types that a field's type refers to, also in unions, tuples and maps."""
+    match kind:
+        case types.StructType(cls=record_type):
+            yield record_type
+        case types.UnionType(types=inner) | types.TupleType(item_types=inner):
+            yield from (each for part in inner for each in _records(part))
+        case types.VarTupleType(item_type=item) | types.DictType(value_type=item):
+            yield from _records(item)
 
 
 def describe(kind: types.Type) -> str:

@@ -74,7 +74,7 @@ def test_signs_are_fair_and_no_two_sums_share_them() -> None:
 
 
 def test_the_specification_has_the_sketch_of_a_known_array() -> None:
-    finished = plain(VECTORS["finished"][0])
+    finished = plain(VECTORS["finished"].value)
     assert msgspec.convert(finished[-1], Sketch) == sketch_of({"y": np.array([3.0, 4.0])})
 
 

@@ -1,6 +1,6 @@
-"""Checks the vectors, field tables, constants and codes of the protocol page against the code.
+"""Checks the frozen test vectors, and the claims of the protocol's two pages, against the code.
 
-The page is docs/reference/protocol.md.
+The pages are docs/reference/protocol.md and the generated protocol-messages.md beside it.
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import ast
 import hmac
 import re
-from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
@@ -17,121 +16,38 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-from message_types import WRITTEN_OUT, describe
-from msgspec.inspect import DictType, StructType, TupleType, UnionType, VarTupleType, type_info
 
 import protocols
-from meshd.base.waits import Backoff
 from meshd.core.trust.certificates import seal, verify_certificate
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.host.adapters.identity import Identity, verify
 from meshd.host.adapters.packet_auth import KeyAgreement, PairwiseMac
 from meshd.host.adapters.packet_cipher import PairwiseCipher
 from protocols import certificate as certificates
-from protocols import client, files, join, receipt, record, renewal, serve, standing, stream
-from protocols.certificate import Certificate, SignedCertificate, decode_certificate
+from protocols import (
+    client,
+    forward,
+    join,
+    receipt,
+    record,
+)
+from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.cipher import encrypt_packet
-from protocols.codecs import HEALTH, RECOVERY, RESIDENT, SERVICE_CALLS
-from protocols.forward import MAC_BYTES, Backlog, Packet, covered, is_authentic
+from protocols.forward import MAC_BYTES, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
-from protocols.health import HealthNotice
 from protocols.link import PROTOCOL, VERSION
 from protocols.record import DOMAIN, Statement
-from protocols.recovery import RecoveryMessage
-from protocols.resident import ResidentMessage
-from protocols.service import ServiceMessage
 from protocols.tag import mark_of, tag_of
 from protocols.types import NodeId
-from tests.docs.markdown_tables import constant
-from tests.protocols.spec_vectors import ROOT, SPEC, VECTORS, plain
+from tests.docs import reference_protocol
+from tests.docs.error_codes_wire import WIRE_CODES
+from tests.docs.markdown_tables import ROOT
+from tests.docs.protocol_constants import constants
+from tests.protocols.message_types import codecs, kinds, structs
+from tests.protocols.spec_vectors import DERIVED, KEYS, VECTORS, plain
 
-CODECS = (
-    *(
-        protocols.LINK,
-        protocols.JOB,
-        protocols.GUARD,
-        protocols.BLOB,
-        protocols.LETTER,
-        protocols.REPORT,
-        protocols.PARCEL,
-    ),
-    *(protocols.JOB_STREAM, protocols.BLOB_STREAM, stream.STREAM, serve.SERVE),
-    *(join.JOIN_STREAM, protocols.ZONE, protocols.CHILD, protocols.FILE, protocols.STANDING),
-    protocols.RENEWAL,
-    HEALTH,
-    RECOVERY,
-    SERVICE_CALLS,
-    RESIDENT,
-)
-"""The codecs of all channels that the specification describes."""
-
-UNITS = {"ms": 10**6, "s": 10**9}
-"""Nanoseconds in each unit of time that the specification's table of constants uses."""
-
-
-OPERATORS = re.findall(r"signature by the operator:\n\n```hex\n([0-9a-f\n]+)```", SPEC)
-"""The operator's signatures on the certificate and revocation vectors, as hex text."""
-
-SIGNATURES = re.compile(r"Its signature:\n\n```hex\n([0-9a-f\n]+)```").findall(SPEC)
-"""The signatures on the specification's statement vectors, in order, as hex text."""
-
-KEYS = re.findall(r"\| `([0-9a-f]{64})` \| `(12D3\w+)` \|", SPEC)
-"""The specification's two test keys, each as (seed in hex, node id)."""
-
-
-def data_of(text: str) -> bytes:
-    return bytes.fromhex(text.replace("\n", ""))
-
-
-def kinds() -> dict[str, Any]:
-    """Return every message type, keyed by its wire tag."""
-    messages = (
-        *(
-            protocols.JobMessage,
-            protocols.GuardMessage,
-            protocols.BlobMessage,
-            protocols.LetterMessage,
-        ),
-        *(protocols.JobStreamMessage, protocols.BlobStreamMessage),
-        *(
-            protocols.ZoneMessage,
-            protocols.ChildMessage,
-            standing.StandingMessage,
-            renewal.RenewalMessage,
-            files.FileMessage,
-            RecoveryMessage,
-            ServiceMessage,
-            ResidentMessage,
-        ),
-        *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
-    )
-    alone = (protocols.Undelivered, Backlog, protocols.Parcel, HealthNotice)
-    in_unions = [kind for union in (protocols.LinkMessage, *messages) for kind in union.__args__]
-    return {kind.__struct_config__.tag: kind for kind in (*in_unions, *alone)}
-
-
-@cache
-def structs() -> dict[str, Any]:
-    """Return all message types and nested structs by name, including those embedded as bytes."""
-    waiting = [*kinds().values(), record.Statement, Certificate, receipt.WorkReceipt]
-    known: dict[str, Any] = {}
-    while waiting:
-        kind = waiting.pop()
-        if kind.__name__ not in known:
-            known[kind.__name__] = kind
-            waiting += [part for field in type_info(kind).fields for part in _records(field.type)]
-    return known
-
-
-def _records(kind: Any) -> Iterator[Any]:
-    """Yield the struct types that a field's type refers to, also in unions, tuples and maps."""
-    match kind:
-        case StructType(cls=record_type):
-            yield record_type
-        case UnionType(types=inner) | TupleType(item_types=inner):
-            yield from (each for part in inner for each in _records(part))
-        case VarTupleType(item_type=item) | DictType(value_type=item):
-            yield from _records(item)
+SPEC = (ROOT / "docs" / "reference" / "protocol.md").read_text(encoding="utf-8")
+"""The Markdown text of the hand-written specification."""
 
 
 def test_every_message_has_a_vector() -> None:
@@ -140,80 +56,79 @@ def test_every_message_has_a_vector() -> None:
 
 @pytest.mark.parametrize("name", VECTORS)
 def test_a_vector_is_the_encoding_of_its_json(name: str) -> None:
-    content, text = VECTORS[name]
-    assert msgspec.msgpack.decode(data_of(text)) == plain(content)
-    assert msgspec.msgpack.encode(plain(content)) == data_of(text)
+    vector = VECTORS[name]
+    assert msgspec.msgpack.decode(vector.data) == plain(vector.value)
+    assert msgspec.msgpack.encode(plain(vector.value)) == vector.data
 
 
 @pytest.mark.parametrize("name", [name for name in VECTORS if " " not in name])
 def test_vector_is_decoded_and_encoded(name: str) -> None:
-    data = data_of(VECTORS[name][1])
-    codecs = [codec for codec in CODECS if name in codec._tags]
-    assert codecs
-    for codec in codecs:
+    data = VECTORS[name].data
+    channels = [codec for codec in codecs() if name in codec._tags]
+    assert channels
+    for codec in channels:
         message: Any = codec.decode(data)
         assert isinstance(message, kinds()[name])
         assert codec.encode(message) == data
 
 
 def test_frame_is_decoded_and_encoded() -> None:
-    (text,) = re.findall(r"```hex frame\n([0-9a-f\n]+)```", SPEC)
-    message = data_of(VECTORS["accepted"][1])
-    assert encode_frame(message) == data_of(text)
-    assert FrameDecoder().feed(data_of(text)) == [message]
+    frame = bytes.fromhex(DERIVED.frame)
+    message = VECTORS["accepted"].data
+    assert encode_frame(message) == frame
+    assert FrameDecoder().feed(frame) == [message]
+    assert DERIVED.frame in SPEC
 
 
 def test_keys_follow_from_their_seeds() -> None:
     assert len(KEYS) == 2
-    assert [(Identity.from_seed(bytes.fromhex(seed)).node_id) for seed, _ in KEYS] == [
-        node for _, node in KEYS
-    ]
+    for key in KEYS:
+        assert Identity.from_seed(bytes.fromhex(key.seed)).node_id == key.node
 
 
 def test_statements_are_signed_by_the_first_key() -> None:
-    me = Identity.from_seed(bytes.fromhex(KEYS[0][0]))
-    statements = [data_of(text) for name, (_, text) in VECTORS.items() if "statement" in name]
-    assert len(statements) == len(SIGNATURES) == 7
-    assert f"`{DOMAIN.hex()}`" in SPEC
-    for data, text in zip(statements, SIGNATURES, strict=True):
-        statement = record.read(record.Record(data, data_of(text)))
-        assert record.sign(statement, me.sign) == record.Record(data, data_of(text))
+    me = Identity.from_seed(bytes.fromhex(KEYS[0].seed))
+    statements = [vector for name, vector in VECTORS.items() if "statement" in name]
+    assert len(statements) >= 7
+    for vector in statements:
+        signed = record.Record(vector.data, bytes.fromhex(vector.signature))
+        statement = record.read(signed)
+        assert record.sign(statement, me.sign) == signed
         assert isinstance(statement, Statement)
-        record.verify(record.Record(data, data_of(text)), statement, verify)
-        assert not verify(me.node_id, data, data_of(text))  # The domain prefix is missing.
+        record.verify(signed, statement, verify)
+        assert not verify(me.node_id, vector.data, signed.signature)  # The prefix is missing.
 
 
 def test_a_result_comes_with_a_receipt_of_the_first_key() -> None:
-    signed = receipt.SignedReceipt(*plain(VECTORS["finished"][0])[9])
+    signed = receipt.SignedReceipt(*plain(VECTORS["finished"].value)[9])
     work = receipt.read_receipt(signed)
-    assert work.node == KEYS[0][1]
-    assert f"`{receipt.DOMAIN.hex()}`" in SPEC
+    assert work.node == KEYS[0].node
     assert receipt.is_genuine(signed, work, verify)
     assert not verify(work.node, signed.receipt, signed.signature)  # The domain prefix is missing.
 
 
 def test_a_packet_is_of_the_first_key_to_the_second() -> None:
-    packet = protocols.LINK.decode(data_of(VECTORS["packet"][1]))
-    head = data_of(VECTORS["what a mac covers"][1])
+    packet = protocols.LINK.decode(VECTORS["packet"].data)
+    head = VECTORS["what a mac covers"].data
     assert isinstance(packet, Packet)
     assert covered(packet) == b"meshd/packet/1\n" + head + packet.payload
-    ends = [Identity.from_seed(bytes.fromhex(seed)) for seed, _ in KEYS]
+    ends = [Identity.from_seed(bytes.fromhex(key.seed)) for key in KEYS]
     for me in ends:
         assert is_authentic(packet, me.node_id, PairwiseMac(me).authenticate)
-    (keys,) = (bytes.fromhex(text) for text in re.findall(r"`([0-9a-f]{128})`", SPEC))
+    keys = bytes.fromhex(DERIVED.mac_keys)
     tag = ChaCha20Poly1305(keys[32:]).encrypt(bytes(12), b"", covered(packet))
     assert hmac.digest(keys[:32], tag, "sha256")[:MAC_BYTES] == packet.mac
 
 
 def test_an_encrypted_packet_is_of_the_first_key_to_the_second() -> None:
-    packet = protocols.LINK.decode(data_of(VECTORS["packet"][1]))
+    packet = protocols.LINK.decode(VECTORS["packet"].data)
     assert isinstance(packet, Packet)
-    rows = ("key of the direction", "nonce in `mac`", "encrypted `payload`")
-    key, nonce, payload = (data_of(re.findall(rf"\| {row} \| `(\w+)`", SPEC)[0]) for row in rows)
-    head = b"meshd/packet/1\n" + data_of(VECTORS["what a mac covers"][1])
+    texts = (DERIVED.direction_key, DERIVED.nonce, DERIVED.ciphertext)
+    key, nonce, payload = map(bytes.fromhex, texts)
+    head = b"meshd/packet/1\n" + VECTORS["what a mac covers"].data
     aead = AESGCM(hmac.digest(key, nonce, "sha256"))
     assert aead.decrypt(nonce[:12], payload, head) == packet.payload
-    source = Identity.from_seed(bytes.fromhex(KEYS[0][0]))
+    source = Identity.from_seed(bytes.fromhex(KEYS[0].seed))
     secret = KeyAgreement(source).secret_with(packet.destination)
     assert secret is not None
     label = f"meshd/payload/1\n{packet.source}\n{packet.destination}".encode()
@@ -223,71 +138,64 @@ def test_an_encrypted_packet_is_of_the_first_key_to_the_second() -> None:
 
 
 def test_what_an_operator_signs_is_by_the_second_key() -> None:
-    operator = Identity.from_seed(bytes.fromhex(KEYS[1][0]))
+    operator = Identity.from_seed(bytes.fromhex(KEYS[1].seed))
     sealed, revoked = (
-        SignedCertificate(data_of(VECTORS[f"the {name}"][1]), data_of(text))
-        for name, text in zip(("certificate", "revocations"), OPERATORS, strict=True)
+        SignedCertificate(vector.data, bytes.fromhex(vector.signature))
+        for vector in (VECTORS["the certificate"], VECTORS["the revocations"])
     )
     certificate = decode_certificate(sealed)
-    assert (certificate.node, certificate.operator) == (KEYS[0][1], KEYS[1][1])
+    assert (certificate.node, certificate.operator) == (KEYS[0].node, KEYS[1].node)
     assert seal(certificate, operator.sign) == sealed
-    assert f"`{certificates.DOMAIN.hex()}`" in SPEC
     policy = TrustPolicy((Operator(operator.node_id),))
-    assert verify_certificate(sealed, NodeId(KEYS[0][1]), policy, verify) == certificate
+    assert verify_certificate(sealed, NodeId(KEYS[0].node), policy, verify) == certificate
     record_ = record.Record(revoked.certificate, revoked.signature)
     record.verify(record_, record.read(record_), verify)
-    assert plain(VECTORS["hello"][0])[9] == [sealed.certificate, sealed.signature]
+    assert plain(VECTORS["hello"].value)[9] == [sealed.certificate, sealed.signature]
 
 
 def test_record_of_the_vector_is_the_signed_presence() -> None:
-    ((statement, signature),) = plain(VECTORS["records"][0])[1]
-    assert statement == data_of(VECTORS["statement with presence"][1])
-    assert signature == data_of(SIGNATURES[0])
+    ((statement, signature),) = plain(VECTORS["records"].value)[1]
+    assert statement == VECTORS["statement with presence"].data
+    assert signature == bytes.fromhex(VECTORS["statement with presence"].signature)
 
 
-@pytest.mark.parametrize("name", structs())
-def test_table_has_the_fields_in_order_with_their_types(name: str) -> None:
-    section = re.split(rf"\n### {name}(?: \(tag |\n)", SPEC)[1]
-    fields = type_info(structs()[name]).fields
-    if not fields:
-        assert "It has no fields." in section.partition("\n#")[0]
-        return
-    table = re.search(r"\n\|---\|---\|---\|\n((?:\|.*\n)+)", section)
-    assert table is not None
-    rows = re.findall(r"^\| `(\w+)` \| (.+?) \|.*\|$", table[1], re.MULTILINE)
-
-    assert rows == [
-        (field.name, WRITTEN_OUT.get(f"{name}.{field.name}") or describe(field.type))
-        for field in fields
-    ]
+@pytest.mark.parametrize(
+    "prefix", [forward.DOMAIN, DOMAIN, certificates.DOMAIN, receipt.DOMAIN, receipt.BATCH_DOMAIN]
+)
+def test_the_page_gives_each_prefix_of_signed_bytes(prefix: bytes) -> None:
+    assert f"`{prefix.decode().rstrip()}\\n`" in SPEC
 
 
-def test_every_constant_and_record_in_the_text_is_documented() -> None:
-    """Every constant that the page mentions has a row, and every struct has a field table."""
-    constants = set(re.findall(r"`([A-Z]+(?:_[A-Z]+)+)`", SPEC))
-    assert sorted(constants - {name for name, *_ in CONSTANTS + BACKOFFS}) == []
+def test_every_struct_and_field_is_described() -> None:
+    assert reference_protocol.undescribed() == []
+
+
+def test_every_constant_and_struct_that_the_pages_name_is_documented() -> None:
+    generated = reference_protocol.render()
+    without_value = re.findall(r"`([A-Z]+(?:_[A-Z]+)+)`(?! \()", SPEC + generated)
+    assert sorted(set(without_value) - {each.name for each in constants()}) == []
     records = set(re.findall(r"`((?:[A-Z][a-z]+)+)`", SPEC))
     assert sorted(records - structs().keys()) == []
 
 
 def test_tags_and_marks_are_as_documented() -> None:
-    tag = tag_of(NodeId(KEYS[0][1]), "presence")
-    statements = [data_of(VECTORS[f"statement with {kind}"][1]) for kind in ("links", "presence")]
+    tag = tag_of(NodeId(KEYS[0].node), "presence")
+    statements = [VECTORS[f"statement with {kind}"].data for kind in ("links", "presence")]
     marks = [mark_of(statement) for statement in statements]
-    assert f"tag is {tag} and the mark {marks[1]}" in " ".join(SPEC.split())
-    digest, listing = (plain(VECTORS[name][0]) for name in ("digest", "listing"))
+    assert (tag, marks[1]) == (DERIVED.presence_tag, DERIVED.presence_mark)
+    digest, listing = (plain(VECTORS[name].value) for name in ("digest", "listing"))
     assert [mark for _, _, mark in listing[3]] == marks
     assert digest[1] == [[0, 0, len(marks), sum(marks) % (1 << 63)]]
 
 
 def test_holdings_name_a_manifest_by_the_mark_of_its_versions() -> None:
-    author, _, issued_at, _, (_, versions, _) = VECTORS["statement with sky"][0]
-    held = VECTORS["statement with sky-held"][0][4][1]
+    author, _, issued_at, _, (_, versions, _) = VECTORS["statement with sky"].value
+    held = VECTORS["statement with sky-held"].value[4][1]
     assert held == [[tag_of(author), issued_at, mark_of(msgspec.msgpack.encode(versions))]]
 
 
 def test_a_join_is_authenticated_as_documented() -> None:
-    _, invitation, node, site, proof = plain(VECTORS["join"][0])
+    _, invitation, node, site, proof = plain(VECTORS["join"].value)
     secret = bytes(range(32))
     assert invitation == hmac.digest(secret, b"meshd/invitation/1\n", "sha256")[:16].hex()
     message = b"meshd/join/1\n" + msgspec.msgpack.encode([node, site])
@@ -297,32 +205,12 @@ def test_a_join_is_authenticated_as_documented() -> None:
 
 def test_protocol_id_and_version() -> None:
     assert f"`{PROTOCOL}`" in SPEC and f"Version {VERSION}." in SPEC
-    assert f"| `version` | int | {VERSION} |" in SPEC
+    assert VECTORS["hello"].value[1] == VERSION
     assert f"| `{client.JOB_PROTOCOL}` | `Submit` | `State` |" in SPEC
     assert f"| `{client.BLOB_PROTOCOL}` | `Get` | `Chunk`" in SPEC
 
 
-CONSTANTS = re.findall(r"^\| `([A-Z_]+)` \| ([\d,]+)(?: (ms|s))? \|.*\| `([\w.]+)` \|$", SPEC, re.M)
-"""The rows of the specification's tables of constants, as (name, value, unit, package)."""
-
-
-@pytest.mark.parametrize(("name", "value", "unit", "package"), CONSTANTS)
-def test_constant_is_as_in_the_code(name: str, value: str, unit: str, package: str) -> None:
-    number = int(value.replace(",", "")) * UNITS.get(unit, 1)
-    assert constant(f"{package}:{name}") == number
-
-
-BACKOFFS = re.findall(r"^\| `([A-Z_]+)` \| (\d+ m?s to \d+ s) \|.*\| `([\w.]+)` \|$", SPEC, re.M)
-"""The rows of the specification's table of timers that give a range, as (name, range, package)."""
-
-
-@pytest.mark.parametrize(("name", "delays", "package"), BACKOFFS)
-def test_backoff_is_as_in_the_code(name: str, delays: str, package: str) -> None:
-    first, unit, _, limit, _ = delays.split()
-    expected = Backoff(int(first) * UNITS[unit], int(limit) * UNITS["s"])
-    assert constant(f"{package}:{name}") == expected
-
-
+@cache
 def codes_in_use() -> set[str]:
     """Scan the source for the error codes that are sent to peers or used to close links."""
     calls = {"ProtocolError": 0, "_give_up": 1, "Refused": 2, "_unfetched": 2, "_fail": 1}
@@ -330,9 +218,12 @@ def codes_in_use() -> set[str]:
     codes: set[str] = set()
     packages = [
         "protocols",
-        *(f"meshd/{x}" for x in ("forwarding", "gossip", "blobs", "letters", "jobs", "trust")),
+        *(f"meshd/network/{name}" for name in ("forwarding", "gossip", "blobs", "letters")),
+        "meshd/scheduler/jobs",
+        "meshd/core/trust",
     ]
-    paths = [path for package in packages for path in (ROOT / package).glob("*.py")]
+    assert all((ROOT / package).is_dir() for package in packages)
+    paths = [path for package in packages for path in (ROOT / package).rglob("*.py")]
     answers = (
         "host/adapters/libp2p/client_requests.py",
         "daemon/api/auth.py",
@@ -363,10 +254,9 @@ def _is_code(value: object) -> bool:
 
 
 def test_every_code_is_explained() -> None:
-    explained = set(re.findall(r"^\| `([a-z-]+)` \| .+ \| .+ \|$", SPEC, re.M))
     assert len(codes_in_use()) > 20
     # A libp2p client never gets these codes: it gives full ids and cannot cancel or retry jobs.
     for_owners = {"ambiguous-job", "not-running", "not-leading", "not-retryable", "no-receipts"}
     for_owners.add("bad-bound")  # It arises only where a token is issued or narrowed.
     for_owners.add("bad-request")  # It refuses the metrics of a heartbeat, in the control API.
-    assert sorted(codes_in_use() - explained - for_owners) == []
+    assert sorted(codes_in_use() - WIRE_CODES.keys() - for_owners) == []

@@ -12,7 +12,7 @@ from tests.docs.blocks import PAGES
 
 RELEASED = (
     *('"keeper"', "'keeper'", "`keeper`", "keeper: str", "keeper=", ".keeper", "not-keeper"),
-    *('"heirs"', "`heirs`", "vector: heirs", '"Barred"'),
+    *('"heirs"', "`heirs`", '"Barred"'),
 )
 """A JSON key, an error code, a wire tag and a tag of recordings, which releases have offered."""
 

@@ -7,7 +7,7 @@ from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.jobs.states import JobView
 from protocols.errors import MeshError
-from protocols.job import Requester
+from protocols.removal import Requester
 
 
 def operator_refusal(context: RequestContext, view: JobView, verb: str) -> MeshError | None:

@@ -12,7 +12,7 @@ from meshd.core import Effect, Note, Persist
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.scheduler.jobs.identity import identities_among
 from protocols.bounds import Count
-from protocols.job import Requester
+from protocols.removal import Requester
 from protocols.types import Instant, JobId, NodeId
 
 REMOVERS_MAX = 1_024

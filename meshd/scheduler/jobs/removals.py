@@ -37,8 +37,9 @@ from meshd.scheduler.jobs.states import JobStatus, JobView, ResultRow
 from meshd.scheduler.placement.messenger import JOB_PORT
 from protocols.codecs import JOB
 from protocols.guard import AppendRows, RaftMessage, RequestVote
-from protocols.job import REMOVED_AT_ONCE_MAX, JobMessage, JobsRemoved, RemoveJobs, Requester
+from protocols.job import JobMessage
 from protocols.packet_labels import PacketLabel
+from protocols.removal import REMOVED_AT_ONCE_MAX, JobsRemoved, RemoveJobs, Requester
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, NodeId
 
 REMOVAL_ROW = RowKind("removal/", decode_time, RowPolicy.REPEATED)

@@ -36,7 +36,7 @@ from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import ROW_BYTES_MAX, Code, Nanoseconds, Node_, Text
 from protocols.errors import UNREADABLE
 from protocols.guard import Incarnation, Row, Term
-from protocols.job import Requester
+from protocols.removal import Requester
 from protocols.types import Cid, Instant, JobId, NodeId
 
 JOB_KEY = "job/"

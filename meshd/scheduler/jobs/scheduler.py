@@ -106,22 +106,18 @@ from protocols.job import (
     Accept,
     Adopt,
     Bid,
-    CancelRequest,
     CheckpointStored,
     Decline,
     Finished,
     InputsReady,
     JobMessage,
-    JobsRemoved,
     LogOutput,
     NewGuardians,
     NotLeader,
     Offer,
     Probe,
     Release,
-    RemoveJobs,
     Renew,
-    Requester,
     ResultReady,
     ResultStored,
     ResultUnavailable,
@@ -130,6 +126,7 @@ from protocols.job import (
 )
 from protocols.packet_labels import PacketLabel
 from protocols.record import Beacon, Bookings, Presence
+from protocols.removal import CancelRequest, JobsRemoved, RemoveJobs, Requester
 from protocols.runs import AskRuns, RunsReport
 from protocols.types import HOUR, Cid, Duration, Instant, JobId, NodeId
 

@@ -29,9 +29,10 @@ from protocols.bounds import (
     Text,
 )
 from protocols.guard import InputsDigest, Members
-from protocols.job import OutFiles, Requester, ResultStored, Traffic, TurnFault, TurnOutput
+from protocols.job import OutFiles, ResultStored, Traffic, TurnFault, TurnOutput
 from protocols.jobspec import JobSpec, Kind, ShardSpec
 from protocols.receipt import SignedReceipt, read_receipt
+from protocols.removal import Requester
 from protocols.reservations import (
     Reservations,
     reservations_of,

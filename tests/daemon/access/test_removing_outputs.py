@@ -4,7 +4,7 @@ import pytest
 
 from meshd.core import FileRemoved
 from meshd.daemon.api.schema.jobs import RemoveJobRequest
-from protocols.job import RemoveJobs
+from protocols.removal import RemoveJobs
 from tests.daemon import operator_meshes
 from tests.daemon.access.shared_daemon import ECHO, SharedDaemon, code_of
 from tests.daemon.conftest import until

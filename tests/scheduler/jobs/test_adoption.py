@@ -10,8 +10,8 @@ from meshd.scheduler.jobs.states import JobStatus
 from meshd.scheduler.placement.messenger import JOB_PORT
 from meshd.scheduler.replication.reconfiguration import GONE_NS, LOOK_NS
 from protocols import JOB
-from protocols.job import CancelRequest
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec, StageSpec
+from protocols.removal import CancelRequest
 from protocols.types import MINUTE, SECOND, JobId
 from sim.world import World
 from tests.scheduler.jobs.ring_worlds import guardians, ring, status

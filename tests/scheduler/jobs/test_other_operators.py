@@ -17,8 +17,8 @@ from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.sink import result_retention
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.files import PublishOutputs
-from protocols.job import Requester
 from protocols.jobspec import PlacementSpec
+from protocols.removal import Requester
 from protocols.types import SECOND
 from sim.invariants.invariant import Violation
 from tests.network.files.file_worlds import own, publish

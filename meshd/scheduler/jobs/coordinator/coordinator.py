@@ -100,13 +100,13 @@ from protocols.job import (
     LogOutput,
     Overdue,
     Renew,
-    Requester,
     ResultStored,
     ResultUnavailable,
     ShardMessage,
     Yield,
 )
 from protocols.packet_labels import PacketLabel
+from protocols.removal import Requester
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 JOBS_MAX = 10_000
