@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from meshd.base.intake.coordinates import CoordinateColumns, find_coordinates
 from meshd.base.intake.no_readings import is_missing
 from meshd.base.intake.tables import TableRow, column_names
 from meshd.base.names import did_you_mean
@@ -51,6 +52,9 @@ _TEXTS = ("from", "to", "place", "name", "id", "user", "verify", "on", "operator
 
 COLUMN_KEYS = (*_QUANTITIES, *_COUNTS, *_FLAGS, *_TEXTS)
 """The keys that a column of a table can give."""
+
+AXES = {"lat": "latitude", "lon": "longitude"}
+"""The keys of `columns` that name the coordinates of a request, each with its axis."""
 
 _OTHER_NAMES = {
     "at": "AT|TIME|TIME_?STAMP|DATE_?TIME|ARRIVAL(_TIME)?|(ARRIVED|SUBMITTED)(_AT)?",
@@ -117,6 +121,18 @@ def find_sources(row: TableRow, given: Mapping[str, str]) -> dict[str, Source]:
     return found | chosen
 
 
+def coordinate_columns(row: TableRow, given: Mapping[str, Source]) -> tuple[CoordinateColumns, ...]:
+    """Return the columns of the latitude and the longitude, or none if the table lacks them.
+
+    Args:
+        given: The sources that the entry's `columns` has for both keys of `AXES`, or for neither.
+    """
+    found = find_coordinates(tuple(row.header)) or ()
+    if not given or [axis.degrees for axis in found] == [given[key].column for key in AXES]:
+        return found
+    return tuple(CoordinateColumns(axis, given[key].column, (), ()) for key, axis in AXES.items())
+
+
 def _source(key: str, text: str, row: TableRow) -> Source:
     """Parse a value of `columns`, which is a heading or a weighted sum."""
     whole = column_names([text])[0]
@@ -141,8 +157,8 @@ def _source(key: str, text: str, row: TableRow) -> Source:
             )
         terms.append((float(f"{sign}{constant or before or 1}") * float(after or 1), column))
         position = found.end()
-    if key in _TEXTS + _FLAGS:
-        raise ValueError(f"columns.{key} must name one column, since `{key}` is not a number")
+    if key in (*_TEXTS, *_FLAGS, *AXES):
+        raise ValueError(f"columns.{key} must name one column, since `{key}` cannot be a sum")
     return Source(terms=tuple(terms))
 
 

@@ -16,7 +16,7 @@ from meshd.base.escaping import csv_lines
 from meshd.base.names import did_you_mean
 from sim.scenario.actions import Submit
 from sim.scenario.errors import ScenarioError
-from sim.scenario.job_columns import COLUMN_KEYS
+from sim.scenario.job_columns import AXES, COLUMN_KEYS
 from sim.scenario.times import from_numpy
 
 _NOT_WITH_TABLE = "count rate_hz arrivals id workflow published outputs_of reuse"
@@ -61,9 +61,16 @@ def table_mistakes(job: Submit) -> Iterator[tuple[str, object, str]]:
         yield key, getattr(job, key) and not job.table, "it needs a file in `table`"
     for key in _NOT_WITH_TABLE.split():
         yield key, job.table and getattr(job, key), f"it cannot apply to a `table`: remove `{key}`"
-    for key in job.columns or ():
-        message = f"no column can give {key!r}{did_you_mean(key, COLUMN_KEYS)}"
-        yield f"columns.{key}", key not in COLUMN_KEYS, message
+    given = job.columns or {}
+    known = (*COLUMN_KEYS, *AXES)
+    for key in given:
+        message = f"no column can give {key!r}{did_you_mean(key, known)}"
+        yield f"columns.{key}", key not in known, message
+    yield (
+        "columns",
+        len(AXES.keys() & given.keys()) == 1,
+        "it needs both `lat` and `lon`, or neither",
+    )
 
 
 def _as_csv(table: Any, where: str) -> str:

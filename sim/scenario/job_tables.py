@@ -13,7 +13,6 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.base.intake.columns import UnreadColumns, unit_beside
-from meshd.base.intake.coordinates import find_coordinates
 from meshd.base.intake.dates import unix_instant, with_iso_dates
 from meshd.base.intake.no_readings import doubtful_values, is_missing
 from meshd.base.intake.tables import DELIMITERS, TableRow, column_names, read_table
@@ -25,7 +24,15 @@ from protocols.types import SECOND, Duration
 from sim.scenario.actions import Submit
 from sim.scenario.cells import cells_of, parse_instant, reading
 from sim.scenario.files import action_from_mapping, check_action
-from sim.scenario.job_columns import Source, find_sources, is_unit, keys_of_heading, value_of
+from sim.scenario.job_columns import (
+    AXES,
+    Source,
+    coordinate_columns,
+    find_sources,
+    is_unit,
+    keys_of_heading,
+    value_of,
+)
 from sim.scenario.time_columns import find_time
 
 TABLE_JOBS_MAX = 1_000_000
@@ -138,6 +145,8 @@ class _JobReader:
             advice = 'call one `at`, or name it, as in columns = { at = "start" }'
             raise ValueError(f"no column gives the time of a request: {advice}")
         self._time = self._sources.pop("at")
+        given_axes = {key: self._sources.pop(key) for key in AXES if key in self._sources}
+        self._axes = coordinate_columns(first, given_axes)
         self._headings = first.headings
         self._stations = stations
         self._nearest: dict[str, str] = {}
@@ -192,7 +201,7 @@ class _JobReader:
                 if source.column and not isinstance(value, str | bool):
                     self._numbers.setdefault(row.headings[source.column], []).append(value)
         place = values.pop("place", "")
-        axes = () if "from" in values else find_coordinates(tuple(row.header)) or ()
+        axes = () if "from" in values else self._axes
         words = [axis.text_in(row) for axis in axes]
         if not all(map(is_missing, words)):
             place = ",".join(words)

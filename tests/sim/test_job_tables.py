@@ -114,6 +114,14 @@ def test_a_request_with_a_place_goes_to_the_nearest_station(table: Any) -> None:
     assert replay.warnings == []
 
 
+def test_columns_can_name_the_coordinates_among_several() -> None:
+    table = "at,Breite,Länge,lat,lon\n1,49,2,-34,18\n2,34S,18E,49,2"
+    replay = Replay(table, ORBITS, columns={"lat": "Breite", "lon": "Länge"})
+    assert replay.values("source") == ["London", "Cape"]
+    with pytest.raises(ScenarioError, match="both `lat` and `lon`"):
+        Replay(table, ORBITS, columns={"lat": "Breite"})
+
+
 def test_an_unknown_place_is_reported_with_its_row() -> None:
     with pytest.raises(ScenarioError, match=r"t\.csv: line 3: no city is called 'Pariss'"):
         Replay("at,city\n1,Paris\n2,Pariss", ORBITS)
