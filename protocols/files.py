@@ -128,7 +128,7 @@ class ShardOutputs(msgspec.Struct, frozen=True, array_like=True):
 class PublishOutputs(LastFieldOptional, frozen=True, tag="publish"):
     """A coordinator's request that a holder publish an accepted run's files.
 
-    The reply is `protocols.job.OutputsPublished`.
+    The reply is `OutputsPublished`, on port "job".
     """
 
     optional_items = 2

@@ -545,7 +545,7 @@ class CheckpointStored(msgspec.Struct, frozen=True, array_like=True, tag="secure
 
 
 class OutputsPublished(LastFieldOptional, frozen=True, tag="published"):
-    """A holder's reply to `protocols.files.PublishOutputs`, sent once the files are on disk."""
+    """A holder's reply to `PublishOutputs`, sent once the files are on disk."""
 
     job: Job_
     shard: ShardIndex
