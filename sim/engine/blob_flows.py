@@ -159,6 +159,11 @@ class BlobFlow:
             self.host.running.context.blob_traffic.add(self.fetch.cid, path, size)
         self.uncharged.clear()
 
+    def report_sent(self, size_bytes: int, now: Instant) -> None:
+        """Tell the source that pieces have left, since it measures the rate of its link by them."""
+        if (node := self.source.node) is not None:
+            node.router.link_load.on_sent(self.host.id, size_bytes, self.source.local_time(now))
+
     def set_limits(self, now: Instant) -> None:
         """Divide the request window among the paths, and clear their rates."""
         if now >= self.grows_at:
@@ -422,6 +427,7 @@ class BlobFlows:
             flow.pieces += ceil((high - low) / CHUNK_BYTES_MAX)
             fetch.received_bytes += high - low
             self.moved_bytes += high - low
+            flow.report_sent(high - low, self._simulator.now)
         if code == "stored":
             now = self._simulator.now
             self._remove(flow)

@@ -49,9 +49,9 @@ def test_bursts_are_served_nearly_as_by_an_ideal_queue():
     assert on_time_in_mesh(star(3, slots=2), "g", requests, 10) >= 0.95 * ideal
 
 
-def completed_behind_a_link(rate_bps, priorities, gap_s):
+def completed_behind_a_link(rate_bps, priorities, gap_s, mode="full"):
     """Send a job of each priority, whose input takes 4 s, and return which were completed."""
-    scenario = star(1) | {"members": ["g", "s0", "s1", "s2"], "duration": "10m"}
+    scenario = star(1) | {"members": ["g", "s0", "s1", "s2"], "duration": "10m", "mode": mode}
     scenario["cables"] = [
         {"between": ["g", "s0"], "rate_bps": rate_bps},
         {"between": ["s0", "s1"]},
@@ -78,6 +78,30 @@ def test_a_link_at_twice_its_capacity_still_carries_inputs_in_time(rate_bps):
 
 def test_a_link_that_has_time_turns_no_job_away():
     assert all(completed_behind_a_link(8_000_000, [5] * 30, gap_s=4.5))
+
+
+def test_flows_count_towards_the_load_of_a_link_as_pieces_do():
+    completed = completed_behind_a_link(80_000_000, [5] * 40, gap_s=2, mode="flows")
+    assert sum(completed[20:]) >= 0.8 * 10
+
+
+def test_a_job_that_meets_a_briefly_stalled_link_is_not_put_off_for_long():
+    scenario = star(3) | {"duration": "10m"}
+    scenario["cables"] = [
+        {"between": ["g", "s0"], "rate_bps": 80_000_000},
+        *({"between": ["s0", name]} for name in ("s1", "s2")),
+    ]
+    terms = {"shards": 1, "guardians": 1, "estimate_s": 1, "input_bytes": 20_000_000}
+    with Simulation(scenario) as mesh:
+        mesh.run_for(20)
+        for name in ("s1", "s2"):
+            mesh.submit("g", "g", on=[name], **terms)
+        mesh.run_for(0.1)
+        mesh.do({"do": "pause", "nodes": ["s1", "s2"], "for": "1.7s"})
+        mesh.run_for(1.5)
+        job = mesh.submit("g", "g", on=["s0"], deadline_s=30, **terms)
+        mesh.run_for(30)
+        assert mesh.job(job).status == "completed"
 
 
 def test_a_higher_priority_gets_onto_a_full_link():

@@ -267,7 +267,9 @@ class ShardDispatcher:
             job.on_backlog(room_at, node)
             return []
         if shard not in job.gangs and (excess_ns := self._book_link(job, placement, node, now)):
-            job.on_backlog(now + max(LINK_RETRY_NS, excess_ns), node)
+            # The measured rate may be far too low, so the pause at most doubles the job's age.
+            pause_ns = min(excess_ns, now - job.row.submitted_at)
+            job.on_backlog(now + max(LINK_RETRY_NS, pause_ns), node)
             return []
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = offers.pushed(job, shard, node)
