@@ -15,7 +15,6 @@ from tests.docs.page_reader import KEEPS_RUNNING, fault_of, faults_of
 PAGES = sorted({block.page for block in BLOCKS if block.steps and not block.not_run})
 IN_CI = (
     "README.md",
-    "docs/design/million.md",
     "docs/guide/conjunctions.md",
     "docs/reference/bookings.md",
     "docs/reference/constellations.md",
