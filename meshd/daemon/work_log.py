@@ -6,6 +6,7 @@ from meshd.core import ReportJob, RunShard, ShardFinished
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.node_ports import WorkStep
 from meshd.node.requests.job_lookup import visible_id
+from meshd.node.requests.job_waits import JobWaits
 from meshd.queries.scene.shard_history import ShardHistory
 from protocols.receipt import read_receipt
 from protocols.types import SECOND
@@ -55,6 +56,16 @@ class WorkLog:
                 int(shard),
                 step.code if isinstance(step, ShardFinished) else "stopped",
             )
+
+    def waits(self) -> dict[int, str]:
+        """Return what each held shard that does not run waits for, by the number of its bar."""
+        waits = JobWaits(self._context)
+        return {
+            bar.number: wait.message
+            for job in self._scheduler.catalogue.running
+            for bar in self._history.unfinished(visible_id(self._context, job))
+            if (wait := waits.of_shard(job, bar.shard))
+        }
 
     def history(self) -> ShardHistory:
         """Return the shard history. The first call adds runs from before startup, using

@@ -33,8 +33,10 @@ from meshd.queries.scene.schema import (
     SceneRoute,
     SceneState,
     SceneUpdate,
+    ShardBar,
 )
 from meshd.scheduler.jobs.holder.held_shard import RunState
+from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 
@@ -95,9 +97,10 @@ class SceneApi:
             routes=self._suggested(keys),
             states=[SceneState(now / SECOND, list(self._nodes(keys, now)), self._links(keys))],
             events=events,
-            shards=[replace(bar, node=keys.get(NodeId(bar.node), bar.node)) for bar in bars],
+            shards=[_shown(bar, keys) for bar in bars],
             cursors=SceneRequest(count, bars[-1].version if has_more else history.version),
             has_more=has_more,
+            waits=self.work.waits(),
             faults=[ends for ends, _ in faults] if context.takes_faults else None,
             fault_kinds=[kind for _, kind in faults],
         )
@@ -346,3 +349,8 @@ class SceneApi:
             (request.a, request.b),
             lambda predictor, sites: predictor.pair_reasons(sites, request.at),
         )
+
+
+def _shown(bar: ShardBar, keys: dict[NodeId, str]) -> ShardBar:
+    """Return a bar with its node's key, and with the id that all attempts at its job share."""
+    return replace(bar, job=parse_id(bar.job).first, node=keys.get(NodeId(bar.node), bar.node))

@@ -324,6 +324,8 @@ class SceneUpdate(msgspec.Struct, kw_only=True):
     """The timeline events that are newer than the request's cursor."""
     shards: list[ShardBar]
     """The shard runs that changed after the request's cursor."""
+    waits: dict[int, str] = {}
+    """What each shard waits for that a node holds but does not run, by the number of its bar."""
     cursors: SceneRequest = SceneRequest()
     """The cursors to send with the next request."""
     has_more: bool = False

@@ -31,6 +31,10 @@ class ShardHistory:
         newer = takewhile(lambda bar: bar.version > version, reversed(self._bars.values()))
         return list(newer)[::-1]
 
+    def unfinished(self, job: str) -> list[ShardBar]:
+        """Return the bars of a job that have not ended."""
+        return list(self._open.get(job, {}).values())
+
     def on_step(
         self, at_s: float, job: str, what: str, shard: int | None, node: str, code: str
     ) -> ShardBar | None:

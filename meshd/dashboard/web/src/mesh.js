@@ -88,6 +88,7 @@ function absorb(scene) {
   mesh.changeTimes = mesh.changeTimes.slice(-PAST_MAX);
   mesh.events = [...mesh.events, ...scene.events].slice(isLive() ? -PAST_MAX : 0);
   mesh.work.add(scene.shards);
+  mesh.work.setWaits(scene.waits, scene.now_s);
 }
 
 // Asks once, and a daemon again and again: the less often the more nodes it has, never unseen.
@@ -139,25 +140,20 @@ export function passes(peer) {
 }
 
 const jobList = new AnswerCache(1);
-const WAITS_REFRESH_MS = 10_000;
-let hasWaits = false;
-let waitsTick = 0;
 // A long list costs the daemon about 0.2 ms for each job, so it is kept for ten times as long.
 const LONG_LIST_JOBS = 250;
 const KEEP_MS_PER_JOB = 2;
 let keptUntil = 0;
-let listVersion = "";
+let listVersion = 0;
 
-// While a job waits, its expected start changes without any event of a shard.
+// The list follows every answer of the daemon, because a removal or a wait changes no shard.
 export function jobs() {
-  if (Date.now() >= keptUntil) listVersion = `${mesh.scene.cursors.shards} ${waitsTick}`;
+  if (Date.now() >= keptUntil) listVersion = mesh.heardAt;
   const { value } = jobList.get("", listVersion, async () => {
     const list = await ask("/v1/jobs");
     if (list.length > LONG_LIST_JOBS) keptUntil = Date.now() + KEEP_MS_PER_JOB * list.length;
-    hasWaits = list.some((job) => job.wait);
     return list;
   });
-  if (hasWaits) waitsTick = Math.floor(Date.now() / WAITS_REFRESH_MS);
   return value ?? [];
 }
 export const jobName = (id) => jobs().find((job) => job.job === id)?.name || id;

@@ -1,13 +1,17 @@
 // Shards as bars, in a row for each node. Those that run at once get lanes of their own.
+import { duration } from "./format.js";
+
 const LANES_MAX = 8;
 const BARS_MAX = 400_000;
 
-export const startOf = (bar) => bar.started ?? bar.held;
+// Other nodes do not report when a shard starts, so until its end the last sight of it waiting counts.
+export const startOf = (bar) => bar.started ?? bar.waited ?? bar.held;
 
 export class Work {
   bars = new Map();
   rows = new Map(); // by node
   jobs = new Map();
+  waits = {}; // what a shard that a node holds waits for, by the number of its bar
   version = 0;
 
   add(packed) {
@@ -48,6 +52,14 @@ export class Work {
     if (touched.size) this.version++;
   }
 
+  setWaits(waits, t) {
+    this.waits = waits;
+    const bars = Object.keys(waits).flatMap((number) => this.bars.get(+number) ?? []);
+    for (const bar of bars) bar.waited = t;
+    for (const node of new Set(bars.map((bar) => bar.node))) this.#arrange(this.rows.get(node));
+    if (bars.length) this.version++;
+  }
+
   #arrange(row) {
     row.bars = row.bars
       .filter((bar) => this.bars.has(bar.number))
@@ -61,7 +73,15 @@ export class Work {
     row.lanes = ends.length;
   }
 
+  // Returns the bars of a job, or only those of one of its shards.
   barsOf(job, shard) {
-    return [...this.bars.values()].filter((bar) => bar.job === job && bar.shard === shard);
+    return [...this.bars.values()].filter(
+      (bar) => bar.job === job && bar.shard === (shard ?? bar.shard),
+    );
+  }
+
+  outcomeOf(bar) {
+    if (bar.code === "ok") return duration(bar.finished - startOf(bar));
+    return bar.code || (bar.number in this.waits ? "waiting" : "at work");
   }
 }
