@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 import trio
@@ -33,6 +34,13 @@ class UploadedJob(Request, frozen=True):
     """The CID of each uploaded file, by relative path."""
 
 
+class DownloadRequest(Request, frozen=True):
+    """Query for the outputs of a job as one file."""
+
+    partial: Literal["yes", "no"] = "no"
+    """`yes` joins the outputs that exist, even if the job has not completed."""
+
+
 def job_operations(client: Client) -> tuple[Operation, ...]:
     """Return the HTTP operations that submit job files and download results through `client`."""
 
@@ -43,8 +51,9 @@ def job_operations(client: Client) -> tuple[Operation, ...]:
             async with _meshd_job(client, *words, folder=folder) as output:
                 return dict(msgspec.json.decode(b"".join([chunk async for chunk in output])))
 
-    def result(job: str) -> Relay:
-        return Relay(partial(_meshd_job, client, "result", "--", job))
+    def result(job: str, request: DownloadRequest) -> Relay:
+        flags = ("--partial",) if request.partial == "yes" else ()
+        return Relay(partial(_meshd_job, client, "result", *flags, "--", job))
 
     return (
         Operation("POST", "/job-files", "Submit a job file", submit),

@@ -7,6 +7,7 @@ export const count = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
 // A delay in milliseconds, which gets a larger unit from one second on.
 export const ms = (value, decimals = 1) =>
   value < 1000 ? `${value.toFixed(decimals)} ms` : duration(value / 1000);
+export const shorten = (text, most) => (text.length > most ? `${text.slice(0, most - 1)}…` : text);
 export const percent = (share) => `${Math.round(share * 100)}%`;
 
 export function duration(seconds) {

@@ -1,10 +1,18 @@
 // The page around the pictures: head, panel and the controls of time.
-import { useState } from "preact/hooks";
+import { Fragment } from "preact";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { session } from "./api.js";
 import { lookOf } from "./draw/look.js";
 import { clock, count, duration, iso, whole } from "./format.js";
 import { isLive, mesh, now } from "./mesh.js";
-import { idAndTime, JobPanel, ShardPanel, shortLabel, showJob } from "./panels/jobs.jsx";
+import {
+  idAndTime,
+  JobPanel,
+  newestJobs,
+  ShardPanel,
+  shortLabel,
+  showJob,
+} from "./panels/jobs.jsx";
 import { NodePanel, PairPanel, RoutePanel } from "./panels/network.jsx";
 import { Overview } from "./panels/overview.jsx";
 import { RegionPanel } from "./panels/regions.jsx";
@@ -133,8 +141,50 @@ function CopyLink() {
   );
 }
 
-function TimeControls({ jump }) {
+function NewestJob({ id }) {
   const { jobs } = lookOf(view.theme);
+  const { colour, origin } = mesh.work.jobs.get(id) ?? {};
+  return (
+    <li>
+      <button class="go" title={idAndTime(id)} onClick={() => showJob(id)}>
+        <i style={{ background: jobs[colour % jobs.length] ?? "none" }} />
+        {shortLabel(id)}
+        {origin === "guest" && " (remote job)"}
+      </button>
+    </li>
+  );
+}
+
+// A daemon's page says so in the picture whenever it does not show the present.
+const NotLive = () =>
+  isLive() &&
+  !view.live && (
+    <button id="paused" onClick={goLive}>
+      {view.playing ? "Not live" : "Paused"}: {offset()}. <b>Go live</b>
+    </button>
+  );
+
+// The panel stays in place, so that it can keep the focus. Each selection starts at its top.
+function Why({ snapshot, route }) {
+  const Panel = PANELS[view.kind] ?? Overview;
+  const key = view.kind + view.ids;
+  const element = useRef();
+  useLayoutEffect(() => void element.current.scrollTo(0, 0), [key]);
+  return (
+    <aside id="why" tabindex="-1" ref={element}>
+      <Fragment key={key}>
+        {view.kind && (
+          <button class="go sub back" onClick={() => select()}>
+            ‹ Overview
+          </button>
+        )}
+        {snapshot && <Panel snapshot={snapshot} route={route} />}
+      </Fragment>
+    </aside>
+  );
+}
+
+function TimeControls({ jump }) {
   return (
     <div id="time">
       <Icon
@@ -160,14 +210,8 @@ function TimeControls({ jump }) {
       </time>
       <span id="ahead">{offset()}</span>
       <ul id="jobs" aria-label="Newest jobs">
-        {[...mesh.work.jobs].slice(-4).map(([id, job]) => (
-          <li>
-            <button class="go" title={idAndTime(id)} onClick={() => showJob(id)}>
-              <i style={{ background: jobs[job.colour % jobs.length] }} />
-              {shortLabel(id)}
-              {job.origin === "guest" && " (remote job)"}
-            </button>
-          </li>
+        {newestJobs(4).map((id) => (
+          <NewestJob id={id} />
         ))}
       </ul>
       {mesh.work.bars.size > 0 && (
@@ -236,7 +280,6 @@ function legendOf(shells) {
 }
 
 export function Page({ snapshot, route, notice, jump }) {
-  const Panel = PANELS[view.kind] ?? Overview;
   const { has_orbits, is_lattice } = mesh.scene;
   const legend = [
     ...legendOf(snapshot?.frame.shells),
@@ -291,18 +334,14 @@ export function Page({ snapshot, route, notice, jump }) {
             </span>
           ))}
         </p>
-        <p id="notice" role="alert" hidden={!notice}>
-          {notice}
-        </p>
+        <div id="notices">
+          <p id="notice" role="alert" hidden={!notice}>
+            {notice}
+          </p>
+          <NotLive />
+        </div>
       </main>
-      <aside id="why" key={view.kind + view.ids}>
-        {view.kind && (
-          <button class="go sub back" onClick={() => select()}>
-            ‹ Overview
-          </button>
-        )}
-        {snapshot && <Panel snapshot={snapshot} route={route} />}
-      </aside>
+      <Why snapshot={snapshot} route={route} />
       <footer id="dock">
         <TimeControls jump={jump} />
         <canvas

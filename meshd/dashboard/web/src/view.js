@@ -11,6 +11,7 @@ export const view = {
   t: 0,
   live: false,
   playing: true,
+  resumes: false, // a job has paused the live view, which goes on when that job is left
   rate: 1,
   axis: [0, 1],
   followed: 0, // the instant that the axis has last been moved for
@@ -26,29 +27,46 @@ export const view = {
 };
 
 let writing = 0;
+const writeAddress = (how = "replaceState") =>
+  owner.history[how](owner.history.state, "", address());
 
 export function change(fields) {
   Object.assign(view, fields);
   clearTimeout(writing);
-  writing = setTimeout(() => owner.history.replaceState(owner.history.state, "", address()), 200);
+  writing = setTimeout(writeAddress, 200);
   changes.notify();
 }
 
+// Each new selection gets an entry in the browser's history.
 export function select(kind = "", ids = [], turns = true) {
   const isOnGlobe = ["node", "pair", "route"].includes(kind);
+  const isNew = String([kind, ids]) !== String([view.kind, view.ids]);
+  const isSameJob = ["job", "shard"].includes(kind) && ids[0] === view.ids[0];
+  if (isNew) writeAddress();
+  if (view.resumes && !isSameJob) goLive();
   change({
     kind,
     ids,
     route: kind === "route" ? ids : kind ? view.route : null,
     facing: turns && isOnGlobe ? ids : null,
   });
+  if (isNew) writeAddress("pushState");
+}
+
+// Fills the axis with the period of the selected job, and pauses in its middle.
+export function showPeriod(from, to) {
+  const resumes = view.live || view.resumes;
+  const margin = (to - from) / 20 + 0.02;
+  goTo((from + to) / 2);
+  change({ axis: [from - margin, to + margin], followed: view.t, resumes });
 }
 
 export const lastInstant = () => Math.max(now(), mesh.scene.end_s - 0.001);
 export const goTo = (t) =>
   change({ t: clamp(t, mesh.scene.start_s, lastInstant()), live: false, playing: false });
 export const goLive = () =>
-  isLive() && change({ live: true, playing: true, rate: 1, t: now(), axis: wholeAxis(now()) });
+  isLive() &&
+  change({ live: true, playing: true, resumes: false, rate: 1, t: now(), axis: wholeAxis(now()) });
 export const setLayout = (layout) => change({ layout: mesh.scene.has_orbits ? layout : "graph" });
 
 // The seconds that the live axis shows before the cursor, and in all. A lattice's routes change often.
@@ -126,6 +144,8 @@ export function readAddress() {
   const has = (each) => hash.getAll(each).length === IDS_OF[each];
   const kind = Object.keys(IDS_OF).find(has);
   view.live = isLive() && !t;
+  view.resumes = isLive() && !view.live && ["job", "shard"].includes(kind);
+  view.rate = view.live ? 1 : view.rate;
   view.playing = view.live || (!t && owner === window);
   view.t = clamp(t || (isLive() ? now() : start_s), start_s, lastInstant());
   const [before, after] = numbers("axis");

@@ -1,8 +1,8 @@
 // The panels of a job and of a shard, and the way to submit one.
 import { act, AnswerCache, ask, request, session } from "../api.js";
-import { bytes, clock, count, dateTime, duration, ms, whole } from "../format.js";
+import { bytes, clock, count, dateTime, duration, ms, shorten, whole } from "../format.js";
 import { isLive, jobName, jobs, mesh, now } from "../mesh.js";
-import { change, goTo, select, view } from "../view.js";
+import { select, showPeriod, view } from "../view.js";
 import { startOf } from "../work.js";
 import { Action, Go, List, Row, useTask } from "./parts.jsx";
 import { ExpectedStart } from "./regions.jsx";
@@ -15,27 +15,39 @@ const GUEST =
 export const progressOf = (job) =>
   `${isLive() ? "" : "in the end "}${job.status}, ${whole(job.counts.delivered ?? 0)} of ${whole(job.shards)}`;
 
-// Returns a job's id and time, which tell jobs of one name apart. A run or a remote job has no
-// submission time, so the time of its first shard is shown.
+// A run or a remote job has no submission time, so the time of its first shard counts.
+const submitTime = (id, submitted) =>
+  submitted ? Date.parse(submitted) / 1000 : mesh.work.jobs.get(id)?.from;
+
+// Returns a job's id and time, which tell jobs of one name apart.
 export function idAndTime(id, submitted) {
-  const t = submitted ? Date.parse(submitted) / 1000 : mesh.work.jobs.get(id)?.from;
+  const t = submitTime(id, submitted);
   return Number.isFinite(t) ? `${id}, ${dateTime(t)}` : id;
 }
 
 // Returns a job's name with the start of its id, for places with little room.
 export function shortLabel(id) {
   const name = jobName(id);
-  return name === id ? id.slice(0, 16) : `${name.slice(0, 12)} ${id.slice(0, 6)}`;
+  return name === id ? shorten(id, 24) : `${shorten(name, 18)} ${id.slice(0, 6)}`;
+}
+
+// Returns the newest jobs, of those that this daemon lists and those that it has run for others.
+export function newestJobs(most) {
+  const own = jobs().map(({ job, submitted_at }) => [job, submitTime(job, submitted_at)]);
+  const guests = [...mesh.work.jobs].filter(([, job]) => job.origin === "guest");
+  const times = new Map([...guests.map(([id, job]) => [id, job.from]), ...own]);
+  return [...times.keys()].sort((a, b) => (times.get(b) ?? 0) - (times.get(a) ?? 0)).slice(0, most);
 }
 
 // A job that has ended fills the axis.
 export function showJob(id) {
-  const { from, to } = mesh.work.jobs.get(id) ?? {};
+  const { from, to, origin } = mesh.work.jobs.get(id) ?? {};
+  const isRunning =
+    origin === "guest"
+      ? mesh.work.barsOf(id).some((bar) => !bar.code)
+      : jobs().find((job) => job.job === id)?.status === "running";
   select("job", [id]);
-  if (!from || (isLive() && jobs().find((job) => job.job === id)?.status === "running")) return;
-  const margin = (to - from) / 20 + 0.02;
-  goTo((from + to) / 2);
-  change({ axis: [from - margin, to + margin], followed: view.t });
+  if (from && !(isLive() && isRunning)) showPeriod(from, to);
 }
 
 async function logs(job, shard) {
@@ -54,23 +66,82 @@ async function logs(job, shard) {
   );
 }
 
-async function download(job) {
-  const response = await request("GET", `/results/${encodeURIComponent(job)}`);
+// Saves a job's results as one file, and says what that file lacks.
+async function download({ job, kind, status }) {
+  const partial = status === "completed" ? "no" : "yes";
+  const outputs = await ask(jobPath(job, "result"), { partial });
+  const response = await request("GET", `/results/${encodeURIComponent(job)}?partial=${partial}`);
   const data = await response.blob().catch(() => {
     throw Error(`The download was interrupted. Try again, or run: meshd job result ${job}`);
   });
-  const name = `${jobName(job)}.${(await data.slice(0, 2).text()) === "PK" ? "npz" : "out"}`;
+  const missing = outputs.filter((each) => !each.cid).map((each) => each.shard);
+  const isArrays = outputs.every((each) => !each.cid || (each.kind ?? kind) === "onnx");
+  const name = `${jobName(job)}${missing.length ? "-partial" : ""}.${isArrays ? "npz" : "out"}`;
   const link = Object.assign(document.createElement("a"), {
     href: URL.createObjectURL(data),
     download: name,
   });
   link.click();
   setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
-  return `${name}, ${bytes(data.size)}`;
+  return [
+    `${name}, ${bytes(data.size)}`,
+    missing.length &&
+      `It lacks ${count(missing.length, "shard")}: ${shorten(missing.join(", "), 80)}`,
+    outputs.some((each) => each.files_cid) &&
+      `For the other files in out/, run: meshd job result ${job} --out-files DIR${missing.length ? " --partial" : ""}`,
+  ]
+    .filter(Boolean)
+    .join("\n");
 }
 
-const outcomeOf = (bar) =>
-  bar.code === "ok" ? duration(bar.finished - startOf(bar)) : bar.code || "at work";
+// A shard's run on a node: how long it took, why it ended, or what it waits for.
+const Run = ({ bar, title, children }) => (
+  <Row title={title} value={mesh.work.outcomeOf(bar)} bad={bar.code && bar.code !== "ok"}>
+    {[mesh.work.waits[bar.number], children].filter(Boolean).join("; ")}
+  </Row>
+);
+
+// Returns how many of a running job's shards run, wait and have failed, as `meshd job show` does.
+function countsOf({ counts, running, failed, led_by }) {
+  const unfinished = counts.waiting + counts.offered + counts.held;
+  if (led_by) return `${whole(unfinished)} unfinished; ${led_by} knows which of them run`;
+  const text = `${whole(running)} running, ${whole(unfinished - running - failed)} waiting`;
+  return failed ? `${text}, ${whole(failed)} failed` : text;
+}
+
+function originOf(id, job) {
+  if (job)
+    return `Accepted by this daemon as ${id}${job.user ? ` for user ${job.user}` : ""}; results at ${job.sink_name}`;
+  return mesh.work.jobs.get(id)?.origin === "guest"
+    ? GUEST
+    : "This daemon does not list such a job. It may have been removed.";
+}
+
+function JobActions({ job }) {
+  const isRunning = job.status === "running";
+  const isComplete = job.status === "completed";
+  return (
+    <>
+      <Action task={() => logs(job.job)}>Logs</Action>
+      {!isRunning && (isComplete || job.counts.delivered > 0) && (
+        <Action task={() => download(job)}>{isComplete ? "Result" : "Partial result"}</Action>
+      )}
+      {isRunning && session.mayAct && (
+        <Action
+          question={`Cancel ${jobName(job.job)}?`}
+          task={async () => (await act(jobPath(job.job, "cancel"))).status}
+        >
+          Cancel
+        </Action>
+      )}
+      {["failed", "cancelled"].includes(job.status) && (
+        <p class="outcome">
+          To run the shards that have no result:<samp>meshd job retry {job.job}</samp>
+        </p>
+      )}
+    </>
+  );
+}
 
 const details = new AnswerCache(2);
 const REFRESH_S = 5;
@@ -109,53 +180,37 @@ function Passes({ job, shard }) {
 export function JobPanel() {
   const [id] = view.ids;
   const job = jobs().find((each) => each.job === id);
-  const bars = [...mesh.work.bars.values()]
-    .filter((bar) => bar.job === id)
+  const isRunning = isLive() && job?.status === "running";
+  const bars = mesh.work
+    .barsOf(id)
     .sort((a, b) => (a.code === "ok") - (b.code === "ok") || a.shard - b.shard);
   return (
     <>
       <h2>{jobName(id)}</h2>
-      {isLive() && (
-        <p class="sub">
-          {job
-            ? `Accepted by this daemon as ${id}${job.user ? ` for user ${job.user}` : ""}; results at ${job.sink_name}`
-            : bars.length
-              ? GUEST
-              : "No such job is known here."}
-        </p>
-      )}
+      {isLive() && <p class="sub">{originOf(id, job)}</p>}
       {job && (
         <p class="next">
-          <b>{progressOf(job)}</b> shards delivered<span class="sub block">{job.message}</span>
+          <b>{progressOf(job)}</b> shards delivered
+          {isRunning && <span class="block">{countsOf(job)}</span>}
+          <span class="sub block">{job.message}</span>
+          {job.late_message && <span class="sub block">Why it was late: {job.late_message}</span>}
           {job.wait && <span class="sub block">The job {job.wait.message}.</span>}
         </p>
       )}
-      {job?.status === "running" && job.counts.waiting > 0 && isLive() && (
-        <ExpectedStart job={id} />
-      )}
-      {job?.status === "running" && isLive() && <Passes job={id} />}
-      {job && isLive() && <Action task={() => logs(id)}>Logs</Action>}
-      {job?.status === "completed" && isLive() && <Action task={() => download(id)}>Result</Action>}
-      {job?.status === "running" && session.mayAct && (
-        <Action
-          question={`Cancel ${jobName(id)}?`}
-          task={async () => (await act(jobPath(id, "cancel"))).status}
-        >
-          Cancel
-        </Action>
-      )}
+      {isRunning && job.counts.waiting > 0 && <ExpectedStart job={id} />}
+      {isRunning && <Passes job={id} />}
+      {job && isLive() && <JobActions job={job} />}
       <List
         title="Shards"
         items={bars}
         row={(bar) => (
-          <Row
+          <Run
+            bar={bar}
             title={
               <Go kind="shard" ids={[id, String(bar.shard)]}>
                 {bar.shard} on {bar.node}
               </Go>
             }
-            value={outcomeOf(bar)}
-            bad={bar.code && bar.code !== "ok"}
           />
         )}
       />
@@ -187,14 +242,9 @@ export function ShardPanel() {
         title="Held by"
         items={bars}
         row={(bar) => (
-          <Row
-            title={<Go kind="node" ids={[bar.node]} />}
-            value={outcomeOf(bar)}
-            bad={bar.code && bar.code !== "ok"}
-          >
-            from {clock(bar.held)}, for{" "}
-            {duration((bar.finished ?? now()) - Math.min(bar.held, startOf(bar)))}
-          </Row>
+          <Run bar={bar} title={<Go kind="node" ids={[bar.node]} />}>
+            {`held from ${clock(bar.held)}, for ${duration((bar.finished ?? now()) - Math.min(bar.held, startOf(bar)))}`}
+          </Run>
         )}
       />
       <List

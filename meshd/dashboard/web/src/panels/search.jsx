@@ -6,12 +6,27 @@ import { namesLike } from "../shells.js";
 import { select } from "../view.js";
 
 const SHOWN = 7;
+const LETTERS = [..."abcdefghijklmnopqrstuvwxyz"];
+const { compare } = new Intl.Collator("en", { sensitivity: "base" });
+
+// Returns a text in lower case and without accents. Collation also knows those of ø and ł.
+const plain = (text) =>
+  text
+    .toLowerCase()
+    .normalize("NFD")
+    .replace(/\p{Mark}/gu, "")
+    .replace(/\P{ASCII}/gu, (sign) => LETTERS.find((each) => !compare(each, sign)) ?? sign);
+
+function choose([, kind, ids]) {
+  select(kind, ids);
+  document.getElementById("why").focus();
+}
 
 function matches(text, names, shells) {
   if (!text) return mesh.scene.routes.map((ends) => [ends.join(" to "), "route", ends]);
   const like = (word) =>
     [...new Set([...names, ...namesLike(shells, word.trim())])]
-      .filter((name) => name.toLowerCase().includes(word.trim()))
+      .filter((name) => plain(name).includes(word.trim()))
       .sort((a, b) => a.length - b.length)
       .slice(0, SHOWN);
   const [, first, word, second] = text.match(/^(.+) (to|and)\b(.*)$/) ?? [];
@@ -22,7 +37,7 @@ function matches(text, names, shells) {
       .filter((to) => to !== from)
       .map((to) => [`${from} ${word} ${to}`, word === "to" ? "route" : "pair", [from, to]]),
     ...jobs()
-      .filter((job) => `${job.name} ${job.job}`.toLowerCase().includes(text))
+      .filter((job) => plain(`${job.name} ${job.job}`).includes(text))
       .map((job) => [
         `${job.name ?? ""} ${idAndTime(job.job, job.submitted_at)}`,
         "job",
@@ -34,12 +49,12 @@ function matches(text, names, shells) {
 export function Search({ names, shells }) {
   const [text, setText] = useState(null);
   const [at, setAt] = useState(0);
-  const found = text === null ? [] : matches(text.trim().toLowerCase(), names, shells);
+  const found = text === null ? [] : matches(plain(text.trim()), names, shells);
   function onKeyDown({ key, target }) {
     if (key === "ArrowDown") setAt(Math.min(at + 1, found.length - 1));
     if (key === "ArrowUp") setAt(Math.max(at - 1, 0));
-    if (key === "Enter" && found[at]) select(...found[at].slice(1));
-    if (key === "Escape" || (key === "Enter" && found[at])) target.blur();
+    if (key === "Enter" && found[at]) choose(found[at]);
+    if (key === "Escape") target.blur();
   }
   function onInput({ target }) {
     setText(target.value);
@@ -53,7 +68,7 @@ export function Search({ names, shells }) {
         aria-label="Find"
         aria-controls="found"
         aria-expanded={text !== null}
-        placeholder="Find a node, a job, or A to B"
+        placeholder="Find a node, job, or A to B"
         autocomplete="off"
         spellcheck={false}
         value={text ?? ""}
@@ -63,9 +78,14 @@ export function Search({ names, shells }) {
         onKeyDown={onKeyDown}
       />
       <kbd>/</kbd>
-      <ul id="found" role="listbox" hidden={!text && !found.length}>
-        {found.map(([title, kind, ids], k) => (
-          <li role="option" aria-selected={k === at} onPointerDown={() => select(kind, ids)}>
+      <ul
+        id="found"
+        role="listbox"
+        hidden={!text && !found.length}
+        onMouseDown={(event) => event.preventDefault()}
+      >
+        {found.map(([title, kind], k) => (
+          <li role="option" aria-selected={k === at} onClick={() => choose(found[k])}>
             {title}
             <span>{kind}</span>
           </li>
