@@ -58,13 +58,16 @@ class WorkLog:
             )
 
     def waits(self) -> dict[int, str]:
-        """Return what each held shard that does not run waits for, by the number of its bar."""
+        """Return what each held shard that does not run waits for, by the number of its bar.
+
+        A job of another node may have the same visible id, so its bars are left out.
+        """
         waits = JobWaits(self._context)
         return {
             bar.number: wait.message
             for job in self._scheduler.catalogue.running
             for bar in self._history.unfinished(visible_id(self._context, job))
-            if (wait := waits.of_shard(job, bar.shard))
+            if bar.origin == "accepted" and (wait := waits.of_shard(job, bar.shard))
         }
 
     def history(self) -> ShardHistory:
