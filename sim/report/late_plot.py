@@ -67,9 +67,8 @@ def late_plot(
         for axes, (title, uses) in zip(stack[1:], panels.items(), strict=True):
             _draw_uses(axes, uses, clock, is_share=title.endswith("%"))
         for axes, title in zip(stack, ("Jobs, by the time of submission", *panels), strict=True):
-            axes.set_title(title, loc="left", fontsize=9, fontweight="bold", pad=4)
             axes.grid(visible=False, axis="x")
-            axes.legend(loc="center left", bbox_to_anchor=(1, 0.5), handlelength=1.4)
+            _draw_heading(axes, title)
         draw_timeline(stack[-1], clock, outcome)
 
     caption = (
@@ -77,7 +76,7 @@ def late_plot(
         "those of the nodes that ran a shard. Each kind of link shows its fullest direction, and "
         f"0 where that is below {RECORDED_SHARE_MIN:.0%}."
     )
-    size = FigureSize(9.6, 1.15 * sum(heights) + 0.5)
+    size = FigureSize(9.6, 1.3 * sum(heights) + 0.5)
     return [Plot(LATE, "Why jobs were late", caption, paint, size, wide=True)]
 
 
@@ -135,6 +134,21 @@ def _link_use(outcome: Outcome, series: SampleSeries, chart: MapData) -> list[Us
         for kind in kinds.values()
         if kind in peaks
     ]
+
+
+def _draw_heading(axes: Axes, title: str) -> None:
+    """Put a panel's title and legend above its left half, which is all that a phone shows."""
+    axes.legend(
+        title=title,
+        title_fontproperties={"size": 9, "weight": "bold"},
+        alignment="left",
+        loc="lower left",
+        bbox_to_anchor=(0, 1),
+        ncols=3,
+        borderaxespad=0,
+        handlelength=1.4,
+        columnspacing=1.2,
+    )
 
 
 def _draw_verdicts(axes: Axes, outcome: Outcome, edges: Sequence[Instant], clock: TimeAxis) -> None:

@@ -31,6 +31,7 @@ from meshd.queries.scene.schema import (
     SceneUpdate,
 )
 from meshd.queries.scene.shard_history import ShardHistory
+from meshd.scheduler.jobs.lateness import describe_cause
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.outcomes.result import has_unsaved_rule
@@ -165,6 +166,7 @@ class RunScene:
                 "name": job.name if job.name and names[job.name] == 1 else job.job,
                 "status": job.status,
                 "message": job.code,
+                "late_message": describe_cause(job.late_cause),
                 "shards": len(job.shards),
                 "counts": dict(Counter(shard.phase for shard in job.shards)),
             }

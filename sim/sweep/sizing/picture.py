@@ -24,13 +24,19 @@ def sizing_plot(result: SizingResult) -> Plot:
     first = max(0, min(result.candidates.index(result.best) - ROWS_MAX // 2, total - ROWS_MAX))
     fleets = result.candidates[first : first + ROWS_MAX]
     caption = "Each bar shows a fleet at the worst of the start times that it ran."
+    labels = [fleet.name for fleet in fleets]
+    if max(map(len, labels)) > plotting.LABEL_CHARACTERS:  # Shortening would hide some values.
+        labels = [", ".join(fleet.texts) for fleet in fleets]
+        caption += f" Its label has the values of {', '.join(result.best.values)}."
     note = plotting.sentences(caption, plotting.cap_note(len(fleets), total, "fleets", "nearest"))
     size = FigureSize(WIDTH_IN, 1.5 + 0.22 * len(fleets))
-    paint = partial(_paint, result, fleets)
+    paint = partial(_paint, result, fleets, labels)
     return Plot("size", "Jobs on time, by fleet", caption, paint, size, note=note)
 
 
-def _paint(result: SizingResult, fleets: Sequence[FleetResult], axes: Axes) -> None:
+def _paint(
+    result: SizingResult, fleets: Sequence[FleetResult], labels: Sequence[str], axes: Axes
+) -> None:
     labelled: set[str] = set()
 
     def bar(row: int, left: float, share: float, label: str, **style: object) -> None:
@@ -55,7 +61,7 @@ def _paint(result: SizingResult, fleets: Sequence[FleetResult], axes: Axes) -> N
         axes.text(101.5, row, text, va="center", size=8, weight="bold" if is_chosen else "normal")
     target = f"target, {percent(result.on_time_min)}"
     axes.axvline(100 * result.on_time_min, color=plotting.MUTED, ls="--", lw=1, label=target)
-    axes.set_yticks(range(len(fleets)), [fleet.name for fleet in fleets])
+    axes.set_yticks(range(len(fleets)), labels)
     axes.set(xlim=(0, 100), ylim=(len(fleets) - 0.4, -0.6), xlabel="share of jobs, %")
     axes.grid(axis="y", visible=False)
     plotting.legend(axes, 5)
