@@ -17,6 +17,7 @@ from sim.outcomes.outcome import JobEvent
 from sim.report.run_folder import read_run
 from sim.report.run_scene import RunScene
 from tests.dashboard.browser import click, find, serving, visit, wait
+from tests.dashboard.page_layout import cut_parts
 from tests.orbits.sky.sample_catalog import LINES
 from tests.released.mixed_mesh import released_tree
 
@@ -30,6 +31,10 @@ jobs = [{from = "a", to = "a", shards = 6, at = "3s"}]
 timeline = [{do = "cut", between = ["a", "c"], at = "10s", for = "10s"}]
 """
 CATALOGUE = 'catalog = "sky.tle"\nepoch = "2025-09-23T07:00:00Z"\nstations = ["Oslo"]'
+LATE = """constellation = "D:8000:0:2/1/0"
+stations = ["Oslo"]
+jobs = [{from = "Oslo", to = "Oslo", shards = 1, at = "1s", estimate_s = 9, deadline_s = 5}]
+"""
 
 
 def run(folder: Path, text: str, tree: Path | None = None) -> Path:
@@ -74,6 +79,21 @@ def test_a_report_plays_by_itself_and_takes_links(browser: Browser, ring: Path) 
         expect(player.locator("#facts")).to_contain_text("</script><b>")
         click(player, "b")
         expect(page).to_have_url(re.compile("node=b"))
+
+
+@pytest.mark.extended
+def test_a_report_shows_why_a_job_was_late_at_any_width(browser: Browser, tmp_path: Path) -> None:
+    with visit(browser, (run(tmp_path, LATE) / "report.html").as_uri()) as page:
+        player = page.frame_locator("iframe")
+        page.locator("iframe").scroll_into_view_if_needed()
+        player.get_by_label("Jobs", exact=True).get_by_role("button").click()
+        expect(player.locator("#why")).to_contain_text("Why it was late: it needs more run time")
+        for width in (320, 390, 844, 1_400):
+            page.set_viewport_size({"width": width, "height": 800})
+            player.locator("#search").click()
+            assert cut_parts(player) == []
+            cause = page.locator("#late").get_by_text("too long (1)").bounding_box()
+            assert cause and cause["x"] + cause["width"] < width
 
 
 @pytest.mark.extended

@@ -45,9 +45,9 @@ export function drawGraph({ g, look, layout, snapshot }) {
 }
 
 export function drawOverlay(picture) {
-  const { g, look, snapshot, width, height, legend } = picture;
+  const { g, look, snapshot, width, height, covered } = picture;
   const names = new marks.Names(g, look, width, height);
-  names.block(legend.offsetLeft, legend.offsetTop, legend.offsetWidth, legend.offsetHeight);
+  for (const box of covered) names.block(...box);
   const keys = ["node", "pair"].includes(view.kind) ? view.ids : [];
   const chosen = keys.map((key) => snapshot.indexOf(key)).filter((i) => i !== undefined);
   drawRegion(picture);

@@ -82,6 +82,7 @@ export class Stage {
       .filter((i) => i !== undefined);
     this.#face(frame, route, seconds);
     const moment = view.playing ? Math.floor(view.t / this.stillS) : view.t;
+    const covered = this.#coveredBoxes();
     const shown = [
       snapshot,
       moment,
@@ -95,6 +96,7 @@ export class Stage {
       frame.shells && mesh.scene.zones,
       width,
       height,
+      String(covered),
     ];
     if (!height || shown.every((each, k) => each === this.#drawn[k])) return;
     this.#drawn = shown;
@@ -109,7 +111,7 @@ export class Stage {
       radius,
       isCoarse ? 1 : Math.min(2, devicePixelRatio),
     );
-    const [g, legend] = [cleared(this.over, width, height), this.element.querySelector("#key")];
+    const g = cleared(this.over, width, height);
     this.picture = {
       g,
       look,
@@ -119,7 +121,7 @@ export class Stage {
       path,
       width,
       height,
-      legend,
+      covered,
       hover: snapshot.indexOf(this.hover), // by name, because indices shift with the sky
     };
     this.stillS = frame.hasOrbits ? 0.3 / (radius * ORBIT_RAD_S) : Infinity;
@@ -129,6 +131,15 @@ export class Stage {
     if (!this.base.hidden && frame.shells) this.#drawShells(this.picture);
     drawOverlay(this.picture);
     this.frames++;
+  }
+
+  // Returns the parts of the picture that lie under a legend or a notice, as [x, y, width, height].
+  #coveredBoxes() {
+    const { x, y } = this.element.getBoundingClientRect();
+    return [...document.querySelectorAll("#key, #jobs, #notices > *")]
+      .map((element) => element.getBoundingClientRect())
+      .filter((box) => box.width)
+      .map((box) => [box.x - x, box.y - y, box.width, box.height].map(Math.round));
   }
 
   // A draft is replaced by the fine picture once the globe has come to rest.

@@ -16,10 +16,11 @@ from playwright.sync_api import Browser, Page, expect
 from meshd.examples import DIGITS
 from tests.cli.conftest import meshd
 from tests.dashboard.browser import click, find, visit, wait
+from tests.dashboard.page_layout import cut_parts, drawn_texts
 
 pytestmark = pytest.mark.long
 
-FAR = "Zürich-Tromsø-ground-station"
+FAR = "Zürich-Tromsø-ground-station-of-the-northern-polar-network"
 MESH = f'members = ["near", "{FAR}"]\ncables = [{{between = ["near", "{FAR}"]}}]\n'
 
 
@@ -127,7 +128,7 @@ def test_a_failed_job_gives_the_results_that_it_has(page: Page, local: LocalMesh
     for shard in range(3):
         assert f"shard {shard}: log {shard}" in logs
         why.to_contain_text(f"[{shard}] log {shard}")
-    page.get_by_role("button", name=re.compile("^2 on ")).click()
+    page.get_by_role("button", name=re.compile("^2 on ")).first.click()
     why.to_contain_text("Shard 2 of parts")
     click(page, "Logs")
     expect(page.locator("#why samp")).to_have_text("[2] log 2")
@@ -140,7 +141,7 @@ def test_a_finished_job_pauses_the_page_only_while_it_is_shown(
     click(page, "done")
     expect(page.locator("#paused")).to_contain_text("Paused")
     assert fetch(page, "Result")[0] == "done.out"
-    click(page, "‹ Overview")  # noqa: RUF001 - the button's own text
+    click(page, "‹ Overview")
     expect(page.locator("#live")).to_have_attribute("aria-pressed", "true")
     page.keyboard.press(" ")
     page.click("#paused")
@@ -165,13 +166,38 @@ def test_a_search_ignores_accents_and_back_undoes_it(page: Page) -> None:
     title.to_have_text("near")
 
 
-@pytest.mark.parametrize("width", [390, 844])
-def test_no_control_leaves_its_part_of_a_narrow_page(page: Page, width: int) -> None:
+@pytest.mark.parametrize("width", [390, 844, 1_400])
+def test_nothing_is_cut_at_any_width(page: Page, width: int) -> None:
     page.set_viewport_size({"width": width, "height": 800})
-    find(page, "zurich")
-    expect(page.locator("#why h2")).to_have_text(FAR)
-    overflowing = "parts => parts.filter(p => p.scrollWidth > p.clientWidth).map(p => p.id)"
-    assert page.locator("body, header, #facts, #time, #why").evaluate_all(overflowing) == []
+    find(page, "near to zurich")
+    expect(page.locator("#why .hops")).to_contain_text(FAR)
+    page.keyboard.press(",")
+    expect(page.locator("#paused")).to_be_visible()
+    assert cut_parts(page) == []
+    assert any(text.startswith(FAR[:30]) for text in drawn_texts(page, "#over"))
+    page.click("#paused")
+
+
+def test_no_name_lies_under_a_notice(page: Page) -> None:
+    page.keyboard.press(" ")
+    notice = page.locator("#paused")
+    notice.evaluate("notice => notice.style.cssText = 'width: 100%; height: 100vh'")
+    assert drawn_texts(page, "#over") == {}
+    notice.evaluate("notice => notice.click()")
+    expect(notice).to_have_count(0)
+    assert "near (this)" in drawn_texts(page, "#over")
+
+
+@pytest.mark.extended
+def test_a_remote_job_may_have_the_id_of_a_local_one(page: Page, local: LocalMesh) -> None:
+    far = ("--home", str(local.folder / "home" / "local-mesh" / "node-2"))
+    submit = ("job", "submit", "--id", "twin", "-d")
+    local.run(*submit, str(local.job_file("wide", "[ $0 -lt 4 ] || sleep 600", 8)), *far)
+    wait(page, "meshd.mesh.work.barsOf('twin').some((bar) => bar.shard >= 4 && !bar.code)")
+    local.run(*submit, str(local.job_file("narrow", "sleep 600")))
+    wait(page, "meshd.mesh.work.barsOf('twin', 0).some((bar) => bar.origin == 'accepted')")
+    local.run("job", "cancel", "twin", *far)
+    local.run("job", "cancel", "twin")
 
 
 @pytest.mark.extended
@@ -189,7 +215,7 @@ def test_a_retry_adds_its_runs_to_the_job(page: Page, local: LocalMesh) -> None:
 
 @pytest.mark.extended
 def test_the_arrays_of_a_model_are_saved_as_npz(page: Page, local: LocalMesh) -> None:
-    np.save(local.folder / "rows.npy", np.zeros((3, 64), np.float32))
+    np.save(local.folder / "rows.npy", np.zeros((3, 64), np.uint8))
     file = local.folder / "digits.toml"
     file.write_text(f'model = "{DIGITS / "digits.onnx"}"\ninput = "rows.npy"')
     local.run("job", "submit", str(file), "--id", "digits")
