@@ -325,7 +325,7 @@ class SceneUpdate(msgspec.Struct, kw_only=True):
     shards: list[ShardBar]
     """The shard runs that changed after the request's cursor."""
     waits: dict[int, str] = {}
-    """What each shard waits for that a node holds but does not run, by the number of its bar."""
+    """The reason why each held shard that does not run is waiting, by the number of its bar."""
     cursors: SceneRequest = SceneRequest()
     """The cursors to send with the next request."""
     has_more: bool = False
