@@ -22,6 +22,9 @@ from protocols.tag import tag_of
 from protocols.transfer_budget import DEFAULT_BUDGET, TransferBudget, budget_in
 from protocols.types import SECOND, Duration, Instant, NodeId
 
+FORMER_NAMES_MAX = 1_000
+"""Maximum number of removed members whose names are remembered."""
+
 
 class Directory:
     """The members that a node knows of, and the site of the constellation that each occupies."""
@@ -46,6 +49,8 @@ class Directory:
         """The time at which the router last added a member that was not known before."""
         self.budgets: dict[NodeId, TransferBudget] = {}
         """The transfer budgets of this node and its neighbours, whose presences may be stale."""
+        self.former_names: dict[NodeId, str] = {}
+        """The names of the members that were removed last, such as revoked ones, for display."""
         self._sites = SiteDirectory(self.members)
         self._commit_s: dict[NodeId, int] = {}
         """The duration of a commit on each member whose disk is slow."""
@@ -89,6 +94,9 @@ class Directory:
         self._commit_s.pop(node, None)
         member = self.unlisted.pop(node, None)
         if member is not None:
+            self.former_names[node] = member.presence.name
+            if len(self.former_names) > FORMER_NAMES_MAX:
+                del self.former_names[next(iter(self.former_names))]
             self._sites.remove(member)
             self._parse_conditions((node,))
 

@@ -306,6 +306,7 @@ REQUESTS = (
     Limit("`--speed` of `meshd local up`", "meshd.local:LOCAL_SPEED_MAX", "", "usage"),
     Limit("daemons of `meshd local up`", "meshd.local:LOCAL_NODES_MAX", "", "usage"),
     Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
+    Limit("removed members whose names a node remembers", "meshd.cluster:FORMER_NAMES_MAX"),
     Limit("runs of shards retained for the dashboard's timeline", "meshd.queries.scene:BARS_MAX"),
     Limit("passes of known nodes retained for `meshd links --past`", "meshd.daemon:PASSES_MAX"),
     Limit(

@@ -6,6 +6,7 @@ import pytest
 
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.conditions import NodeCondition, Role
+from meshd.cluster.directory import FORMER_NAMES_MAX
 from meshd.core.roster import Member, Roster
 from protocols.features import DRAINED, NODE_FEATURES, SICK
 from protocols.record import Presence
@@ -35,6 +36,15 @@ def test_conditions_follow_the_latest_presence() -> None:
     assert (cluster.conditions(A), cluster.directory.drained) == ({NodeCondition.DRAINED}, {A})
     cluster.directory.remove(A)
     assert (cluster.conditions(A), cluster.directory.drained) == (set(), set())
+
+
+def test_the_names_of_the_members_that_were_removed_last_are_kept() -> None:
+    directory = Cluster(ME).directory
+    nodes = [NodeId(f"node-{number}") for number in range(FORMER_NAMES_MAX + 1)]
+    for node in nodes:
+        directory.update(member(node))
+        directory.remove(node)
+    assert directory.former_names == {node: node for node in nodes[1:]}
 
 
 def test_a_presence_overrides_a_shared_roster_only_for_the_node_that_has_it() -> None:

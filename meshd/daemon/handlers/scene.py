@@ -25,6 +25,7 @@ from meshd.queries.scene.schema import (
     PairReasons,
     PairRequest,
     RouteSpan,
+    SceneEvent,
     SceneFrame,
     SceneLink,
     SceneNode,
@@ -96,7 +97,7 @@ class SceneApi:
             has_passes=bool(context.site) and context.plan_source is not None,
             routes=self._suggested(keys),
             states=[SceneState(now / SECOND, list(self._nodes(keys, now)), self._links(keys))],
-            events=events,
+            events=[self._with_names(event, keys) for event in events],
             shards=[_shown(bar, keys) for bar in bars],
             cursors=SceneRequest(count, bars[-1].version if has_more else history.version),
             has_more=has_more,
@@ -112,7 +113,7 @@ class SceneApi:
         view = health.view(self._context.clock.now())
         problems = [
             SceneProblem(
-                node=keys.get(node) or health.name_of(node),
+                node=keys.get(node) or self._former_key(node) or health.name_of(node),
                 code=each.code,
                 message=each.message,
                 advice=each.advice,
@@ -155,7 +156,19 @@ class SceneApi:
     def _key(self, keys: dict[NodeId, str], node: NodeId) -> str:
         """Return a node's key, or its name if a fault keeps this daemon from hearing of it."""
         names = self._context.laboratory.state.names
-        return keys.get(node) or names.get(node) or self._cluster.directory.name_of(node)
+        known = keys.get(node) or names.get(node) or self._former_key(node)
+        return known or self._cluster.directory.name_of(node)
+
+    def _former_key(self, node: NodeId) -> str:
+        """Return the key of a removed member, whose name may have a new bearer, or else ""."""
+        name = self._cluster.directory.former_names.get(node)
+        return f"{name} {node[-6:]}" if name else ""
+
+    def _with_names(self, event: SceneEvent, keys: dict[NodeId, str]) -> SceneEvent:
+        """Replace the ids of nodes that were no members at the time of an event with their keys."""
+        words = map(NodeId, event.text.split(" "))
+        named = (keys.get(word) or self._former_key(word) or word for word in words)
+        return replace(event, text=" ".join(named))
 
     def _suggested(self, keys: dict[NodeId, str]) -> list[tuple[str, str]]:
         """Return the pairs of endpoints whose routes the dashboard offers, preferring ground
