@@ -56,8 +56,9 @@ def dashboard(
     """Open the web dashboard in a browser.
 
     The dashboard shows a globe with the mesh, its routes and jobs, and the reasons for its
-    decisions. The daemon serves it on localhost until the daemon stops. If MESHD_DAEMON names a
-    remote daemon, this command serves the dashboard itself until Ctrl-C.
+    decisions. The daemon serves it on localhost until the daemon stops, and an open page survives
+    `meshd restart`. If MESHD_DAEMON names a remote daemon, this command serves the dashboard itself
+    until Ctrl-C.
 
     Example: meshd dashboard
     """

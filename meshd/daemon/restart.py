@@ -8,7 +8,7 @@ release and reads config.toml again.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from meshd.base.names import some_names
@@ -28,6 +28,17 @@ from protocols.certificate import decode_certificate
 from protocols.errors import MeshError, ProtocolError
 from protocols.types import NodeId
 
+INHERITED = "_MESHD_INHERITED_"
+"""Prefix of the environment variables that list the descriptors kept open across a restart."""
+
+
+def inherited_files(name: str) -> list[int]:
+    """Return the descriptors that were handed over under a name. The caller must close them."""
+    descriptors = [int(word) for word in os.environ.pop(INHERITED + name, "").split()]
+    for descriptor in descriptors:
+        os.set_inheritable(descriptor, False)
+    return descriptors
+
 
 class Restarter:
     """Decides the command line of a daemon's next start, and executes it.
@@ -44,8 +55,13 @@ class Restarter:
         keys = {*self.unsaved, *(rival for key, rival in RIVALS.items() if flags.get(key))}
         overridden = {PREFIX + key.upper() for key in keys}
         # A variable that a flag has overridden would otherwise override the saved flag.
-        self._environment = {k: v for k, v in os.environ.items() if k not in overridden}
+        self._environment = {
+            name: value
+            for name, value in os.environ.items()
+            if name not in overridden and not name.startswith(INHERITED)
+        }
         self._command: list[str] | None = None
+        self._files: dict[str, list[int]] = {}
 
     def prepare(self, context: DaemonContext) -> list[str]:
         """Validate the next start's settings, arrange that start, and return warnings about it.
@@ -81,10 +97,20 @@ class Restarter:
         """Let the process exit when the daemon has stopped, even if a restart was arranged."""
         self._command = None
 
+    def keep_open(self, files: Callable[[], dict[str, list[int]]]) -> None:
+        """If a restart was arranged, hand over the descriptors that a function returns by name."""
+        if self._command is not None:
+            self._files |= files()
+
     def finish(self) -> None:
         """Replace this process if a restart was arranged. The daemon must have stopped."""
-        if self._command is not None:
-            replace_process(self._command, self._environment)
+        if self._command is None:
+            return
+        for name, descriptors in self._files.items():
+            self._environment[INHERITED + name] = " ".join(map(str, descriptors))
+            for descriptor in descriptors:
+                os.set_inheritable(descriptor, True)
+        replace_process(self._command, self._environment)
 
 
 def _is_in_use(policy: TrustPolicy, context: DaemonContext) -> bool:

@@ -131,6 +131,12 @@ class Shutdown:
         if self._node.neighbours.view():
             await trio.sleep(GOODBYE_S)
 
+    def hand_over(self) -> None:
+        """Pass the applications' open files on to the next start, if this is a restart."""
+        if self.restarter is not None:
+            for application in self._applications.all:
+                self.restarter.keep_open(application.hand_over)
+
     def _is_busy(self) -> bool:
         """Return whether a drain should keep waiting for a shard, a packet or a model replica."""
         return is_busy(self._node) or self._can_move_replicas()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from typing import TYPE_CHECKING
 
 import trio
@@ -11,12 +13,16 @@ from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.api.schema import DashboardAnswer, DashboardRequest, StopAnswer
 from meshd.daemon.applications.loader import Application, Applications
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.restart import inherited_files
 from meshd.dashboard.job_files import job_operations
-from meshd.dashboard.server import PageServer
+from meshd.dashboard.server import PageServer, PageTokens
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
     from trio_typing import TaskStatus
+
+HANDOVER = "DASHBOARD"
+"""The name under which the dashboard's open files survive a restart."""
 
 
 class DashboardApi(Application):
@@ -32,7 +38,26 @@ class DashboardApi(Application):
         self._changing = trio.Lock()
 
     async def start(self) -> None:
+        """Go on serving a dashboard that was open before `meshd restart`."""
         await self._applications.nursery.start(self._run)
+        if files := inherited_files(HANDOVER):
+            with os.fdopen(files[0]) as pipe:
+                self._server = PageServer(self._make_api(), PageTokens(*pipe.read().split()))
+            for descriptor in files[1:]:
+                await self._server.serve(self._nursery, socket.socket(fileno=descriptor))
+
+    def hand_over(self) -> dict[str, list[int]]:
+        """Return a pipe that holds the tokens, followed by the listening sockets.
+
+        The ports stay bound, or another user could bind one and receive an open page's token.
+        """
+        if self._server is None:
+            return {}
+        reader, writer = os.pipe()
+        with os.fdopen(writer, "w") as pipe:
+            pipe.write(" ".join(self._server.tokens))
+        listeners = self._server.listeners.values()
+        return {HANDOVER: [reader, *(os.dup(each.fileno()) for each in listeners)]}
 
     def _make_api(self) -> ASGIApp:
         """Build the API behind the dashboard: the shared routes, plus the ones for job files."""

@@ -8,9 +8,10 @@ this machine.
 from __future__ import annotations
 
 import secrets
+import socket
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import trio
 from starlette.requests import Request
@@ -19,7 +20,7 @@ from starlette.responses import HTMLResponse, JSONResponse
 from meshd.daemon.access.decision import Principal, current_principal
 from meshd.daemon.api.http import discard, error_response
 from meshd.daemon.api.schema import DashboardAnswer
-from meshd.daemon.api.server import bearer_of, is_local_origin, serve_tcp
+from meshd.daemon.api.server import bearer_of, is_local_origin, listen_at, serve_listener
 from meshd.dashboard.page import content_policy, page_html
 from protocols.errors import MeshError
 
@@ -33,23 +34,30 @@ A fixed default lets a dashboard link work unchanged on a colleague's machine.
 """
 
 
+class PageTokens(NamedTuple):
+    """The two tokens of a dashboard: one that can only read, and one that also allows changes."""
+
+    read: str
+    manage: str
+
+
 class PageServer:
     """An ASGI app that serves the dashboard page and passes authorised requests on to an API.
 
-    It has one read-only token and one token that also allows changes. Both are valid only for the
-    lifetime of this object.
+    Args:
+        tokens: The tokens of the server that this one succeeds. By default it makes new ones.
     """
 
-    def __init__(self, api: ASGIApp) -> None:
+    def __init__(self, api: ASGIApp, tokens: PageTokens | None = None) -> None:
         self._api = api
-        self._read = secrets.token_urlsafe(24)
-        self._manage = secrets.token_urlsafe(24)
+        self.tokens = tokens or PageTokens(secrets.token_urlsafe(24), secrets.token_urlsafe(24))
         self._tickets: deque[tuple[str, str]] = deque(maxlen=16)
         """Single-use tickets, each paired with the token that it can be exchanged for.
 
         The browser is launched with a ticket because other users can read its command line.
         """
-        self._ports: list[int] = []
+        self.listeners: dict[int, socket.socket] = {}
+        """The listening sockets, by port."""
 
     async def open(
         self, nursery: trio.Nursery, port: int | None, read_only: bool
@@ -65,21 +73,24 @@ class PageServer:
         Raises:
             MeshError: "cannot-listen" if the requested port cannot be bound.
         """
-        if not self._ports or (port and port not in self._ports):
+        if not self.listeners or (port and port not in self.listeners):
             try:
-                await self._listen(nursery, PORT if port is None else port)
+                listener = listen_at(f"127.0.0.1:{PORT if port is None else port}", "--port")
             except MeshError:
                 if port is not None:
                     raise
-                await self._listen(nursery, 0)
+                listener = listen_at("127.0.0.1:0", "--port")
+            await self.serve(nursery, listener)
         ticket = secrets.token_urlsafe(24)
-        token = self._read if read_only else self._manage
+        token = self.tokens.read if read_only else self.tokens.manage
         self._tickets.append((ticket, token))
-        address = f"http://127.0.0.1:{port or self._ports[0]}/#token="
+        address = f"http://127.0.0.1:{port or next(iter(self.listeners))}/#token="
         return DashboardAnswer(address + token, address + ticket)
 
-    async def _listen(self, nursery: trio.Nursery, port: int) -> None:
-        self._ports.append(await nursery.start(serve_tcp, self, f"127.0.0.1:{port}", "--port"))
+    async def serve(self, nursery: trio.Nursery, listener: socket.socket) -> None:
+        """Answer on a listening socket until the nursery is cancelled, which closes the socket."""
+        await nursery.start(serve_listener, self, listener)
+        self.listeners[listener.getsockname()[1]] = listener
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -106,18 +117,19 @@ class PageServer:
             policy = f"{content_policy()}; connect-src 'self'; frame-ancestors 'none'"
             return HTMLResponse(page_html(), headers={"content-security-policy": policy})
         token = self._token(bearer_of(request))
-        if request.method != "GET" and token != self._manage:
+        may_act = token == self.tokens.manage
+        if request.method != "GET" and not may_act:
             raise MeshError("capability-refused", "this dashboard was opened read-only")
         if (request.method, path) == ("GET", "/session"):
-            session = {"token": token, "may_act": token == self._manage}
+            session = {"token": token, "read_token": self.tokens.read, "may_act": may_act}
             return JSONResponse(session, headers={"cache-control": "no-store"})
-        rights = ("read", "manage") if token == self._manage else ("read",)
-        current_principal.set(Principal(frozenset(rights)))
+        rights = ("read", "manage") if may_act else ("read",)
+        current_principal.set(Principal(frozenset(rights), is_owners_page=may_act))
         return self._api
 
     def _token(self, shown: str) -> str:
         """Return the token that a presented token or ticket stands for, using up the ticket."""
-        for known, token in ((self._read,) * 2, (self._manage,) * 2, *self._tickets):
+        for known, token in (*((each, each) for each in self.tokens), *self._tickets):
             if secrets.compare_digest(known.encode(), shown.encode()):
                 if known != token:
                     self._tickets.remove((known, token))

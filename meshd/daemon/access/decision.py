@@ -31,6 +31,8 @@ class Principal:
     """The authenticated peer id of a libp2p client, or None for any other caller."""
     is_owner: bool = False
     """Whether it can open the control socket, and so may do everything."""
+    is_owners_page: bool = False
+    """Whether it is a managing dashboard that the owner has opened, which may inject faults."""
     program: ProgramIdentity | None = None
     """The resident program that asks through its channel, or None for any other caller."""
 

@@ -112,9 +112,9 @@ async def serve_tcp(
         InputError: "bad-config" if the address is malformed.
         MeshError: "cannot-listen" if it cannot be bound.
     """
-    with _listen_at(address, flag) as listener:
+    with listen_at(address, flag) as listener:
         async with trio.open_nursery() as nursery:
-            await nursery.start(_serve, app, listener)
+            await nursery.start(serve_listener, app, listener)
             task_status.started(listener.getsockname()[1])
 
 
@@ -248,7 +248,8 @@ def _listen_in(home: Path) -> Iterator[tuple[Path, socket.socket]]:
         drop_socket(home, path)
 
 
-def _listen_at(address: str, flag: str) -> socket.socket:
+def listen_at(address: str, flag: str) -> socket.socket:
+    """Return a socket that listens at HOST:PORT. The arguments and errors are `serve_tcp`'s."""
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) > 65_535:
         message = f"{flag} {address} is not HOST:PORT, such as 127.0.0.1:9469"
@@ -264,7 +265,7 @@ def _listen_at(address: str, flag: str) -> socket.socket:
     return listener
 
 
-async def _serve(
+async def serve_listener(
     app: ASGIApp,
     listener: socket.socket,
     *,

@@ -63,6 +63,10 @@ class Application:
     async def start(self) -> None:
         """Restore what the application has saved, before the daemon answers requests."""
 
+    def hand_over(self) -> dict[str, list[int]]:
+        """Return descriptors to keep open across a restart, by their name for `inherited_files`."""
+        return {}
+
     async def accept(self, stream: MeshStream, target: Target) -> None:
         """Take a stream that another node has opened to one of `targets`."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.daemon.access.decision import current_principal
 from meshd.daemon.api.schema.faults import FaultList, FaultRequest, FaultRow
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.link_faults import end_names, wait_until_measured
@@ -50,10 +51,11 @@ class FaultsApi:
             NotFound: "unknown-node" if a node is unknown, or "no-such-link" in a local mesh.
             InputError: "bad-request" or "bad-link-shape" if a delay or a rate cannot apply.
             MeshError: "no-laboratory" if this daemon cannot inject or end that fault, or
-                "capability-refused" if the caller does not own the local mesh.
+                "capability-refused" if the caller is neither a local mesh's owner nor their page.
         """
         laboratory = self._laboratory
-        if laboratory.folder is not None and not self._context.caller.is_owner:
+        caller = current_principal.get()
+        if laboratory.folder is not None and not (caller.is_owner or caller.is_owners_page):
             message = "only the owner of a local mesh can change its faults: use `meshd local`"
             raise MeshError("capability-refused", message)
         laboratory.refresh()
@@ -99,12 +101,17 @@ class FaultsApi:
             raise NotFound("no-such-link", message)
 
     def _has_link(self, a: NodeId, b: NodeId) -> bool:
-        """Return whether two nodes have a cable, a fault, or a link that a user has added."""
+        """Return whether two nodes have a cable, a fault, a contact, or a link added by a user."""
         state = self._laboratory.state
         me = self._context.me
         pairs = [{me, link.node} for link in self._links.peers()]
         pairs += [set(cable.ends) for cable in state.cables]
         if {a, b} in pairs or state.fault_at((a, b)):
+            return True
+        cluster = self._context.node.cluster
+        here = cluster.directory.site(a)
+        now = self._context.clock.now()
+        if here is not None and cluster.directory.site(b) in cluster.geometry.peers_of(here, now):
             return True
         router = self._context.node.router
         vertex = router.node_index.vertex

@@ -12,14 +12,17 @@ export function fromBase64(text) {
 }
 
 // Reads or writes a setting. A browser may forbid that: then it lasts as long as the page.
-export function stored(key, value) {
+// All tabs share `localStorage`, and each has its own `sessionStorage`.
+export function stored(key, value, storage = "localStorage") {
   try {
-    if (value !== undefined) localStorage.setItem(key, value);
-    return localStorage.getItem(key);
+    if (value !== undefined) window[storage].setItem(key, value);
+    return window[storage].getItem(key);
   } catch {
     return null;
   }
 }
+
+const tabToken = (token) => stored("token", token, "sessionStorage");
 
 export async function openSession() {
   const packed = document.querySelector("meta[name=answers]").content;
@@ -34,19 +37,23 @@ export async function openSession() {
     return;
   }
   const hash = new URLSearchParams(location.hash.slice(1));
-  session.token = hash.get("token") ?? history.state?.token ?? stored("token") ?? "";
+  session.token = hash.get("token") ?? tabToken() ?? stored("token") ?? "";
   hash.delete("token");
   history.replaceState(null, "", `#${hash}`);
-  const { token, may_act } = await ask("/session");
+  const { token, read_token, may_act } = await ask("/session");
   Object.assign(session, { token, mayAct: may_act });
-  history.replaceState({ token }, ""); // this tab keeps its own across a reload
-  stored("token", token);
+  tabToken(token);
+  stored("token", read_token); // for a copied link, which has no token
+}
+
+export class NoAnswer extends Error {
+  message = "No answer: the daemon or command behind this page has stopped.";
 }
 
 export async function request(method, path, body) {
   const headers = { authorization: `Bearer ${session.token}` };
   const response = await fetch(path, { method, body, headers, cache: "no-store" }).catch(() => {
-    throw Error("no answer: the daemon or command behind this page has stopped");
+    throw new NoAnswer();
   });
   if (!response.ok) throw Error((await response.json()).error.message);
   return response;
@@ -72,6 +79,11 @@ export class AnswerCache {
 
   constructor(size) {
     this.size = size;
+  }
+
+  // Returns the answer that is there, and loads nothing.
+  peek(question) {
+    return this.#entries.get(JSON.stringify(question))?.value;
   }
 
   // `load(old)` is called when `version` is new; with a version of null, any answer will do.
