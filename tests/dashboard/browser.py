@@ -40,8 +40,15 @@ def chromium() -> Iterator[Browser]:
 
 
 @contextmanager
-def visit(browser: Browser, address: str, *, refusals: int = 0, **options: Any) -> Iterator[Page]:
-    """`refusals`: requests that the test has refused on purpose, which a browser logs."""
+def visit(
+    browser: Browser, address: str, *, refusals: int = 0, loses_daemon: bool = False, **options: Any
+) -> Iterator[Page]:
+    """Open a page, and check afterwards that the browser has logged no error.
+
+    Args:
+        refusals: The number of requests that the test has refused on purpose.
+        loses_daemon: Whether the test stops the daemon, so that connections may fail.
+    """
     usual = {"viewport": {"width": 1280, "height": 800}, "color_scheme": "dark"}
     with browser.new_context(**usual | options) as context:
         page, errors, requests = context.new_page(), [], []
@@ -54,6 +61,7 @@ def visit(browser: Browser, address: str, *, refusals: int = 0, **options: Any) 
         try:
             yield page
         finally:
+            errors[:] = [line for line in errors if not (loses_daemon and "net::ERR_" in line)]
             assert [line for line in errors if "a status of 4" not in line] == []
         assert len(errors) == refusals, errors
         own = "/".join(address.split("/")[:3])

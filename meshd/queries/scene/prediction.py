@@ -18,6 +18,9 @@ from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 AHEAD_NS = 20 * MINUTE
 """Look-ahead of a frame: it lists the planned contacts that begin within this time of its start."""
 
+CONTACTS_AHEAD_MIN = 200
+"""Number of upcoming contacts for which a frame looks further ahead, as a small fleet needs."""
+
 
 def frame_of(plan: ContactPlan, sky: Sky | None, begin: Instant) -> SceneFrame:
     """Return the site positions and contacts for the five-minute frame that starts at `begin`.
@@ -27,7 +30,8 @@ def frame_of(plan: ContactPlan, sky: Sky | None, begin: Instant) -> SceneFrame:
     """
     if sky is not None and tuple(sky.names) != plan.names:
         sky = sky_of(plan.cache.get(WHOLE, plan))
-    rows = (plan.finish > begin) & (plan.begin < begin + AHEAD_NS)
+    next_starts = np.sort(plan.begin[plan.begin >= begin])[:CONTACTS_AHEAD_MIN]
+    rows = (plan.finish > begin) & (plan.begin <= next_starts.max(initial=begin + AHEAD_NS - 1))
     columns: list[ArrayLike] = [plan.a[rows], plan.b[rows], plan.begin[rows], plan.finish[rows]]
     contacts = np.column_stack(columns).astype(np.int64)
     states = None if sky is None else _knot_states(sky, np.array([begin, begin + FRAME_NS]))

@@ -1,10 +1,12 @@
 // All that the page knows of the mesh, with its past: the answers of /v1/scene, put together.
-import { AnswerCache, ask, changes } from "./api.js";
+import { AnswerCache, ask, changes, NoAnswer } from "./api.js";
+import { clock } from "./format.js";
 import { Frame, frameStart } from "./frame.js";
 import { indexAt } from "./maths.js";
 import { Work } from "./work.js";
 
 const PAST_MAX = 8_000; // changes of one node or link; events
+const PATIENCE_MS = 3_000; // for an answer, before the page says that it is out of date
 
 export const pairKey = (a, b) => JSON.stringify(a < b ? [a, b] : [b, a]);
 export const isAway = (node) => ![undefined, "alive", "suspect"].includes(node?.state);
@@ -58,6 +60,13 @@ export function now() {
 
 let topologyText = "";
 
+// A link comes up before its peer has introduced itself, so an event may arrive with only its id.
+function nameEvents(nodes) {
+  const keys = new Map(nodes.map((node) => [node.id, node.key]));
+  for (const event of mesh.events)
+    event.text = event.text.replace(/\w{46,}/g, (id) => keys.get(id) ?? id);
+}
+
 function absorb(scene) {
   if (mesh.scene && mesh.scene.start_s !== scene.start_s) return location.reload(); // a restart
   Object.assign(mesh, { scene, heardAt: performance.now(), trouble: "" });
@@ -75,31 +84,44 @@ function absorb(scene) {
   const { nodes, links } = scene.states.at(-1);
   const unplanned = links
     .filter((link) => link.failed || link.standing)
-    .map((link) => [link.a, link.b, link.failed]);
+    .map((link) => [link.a, link.b, link.failed, link.fault]);
   // The routes of a lattice do not depend on which of its nodes are known.
   const text = JSON.stringify([
     scene.is_lattice
       ? nodes.filter((node) => node.state).map((node) => node.key)
       : [scene.sky, nodes.map(isAway)],
     unplanned.sort(),
+    nodes.filter((node) => node.drained).map((node) => node.key),
   ]);
   if (text !== topologyText) mesh.topology++;
   topologyText = text;
   mesh.changeTimes = mesh.changeTimes.slice(-PAST_MAX);
   mesh.events = [...mesh.events, ...scene.events].slice(isLive() ? -PAST_MAX : 0);
+  nameEvents(nodes);
   mesh.work.add(scene.shards);
   mesh.work.setWaits(scene.waits, scene.now_s);
 }
 
+function reportSilence() {
+  const { me, now_s } = mesh.scene;
+  mesh.trouble = `${me} has not answered since ${clock(now_s)} UTC. It may be paused, restarting or overloaded. This page continues when it answers.`;
+  changes.notify();
+}
+
+const stopped = ({ me }) =>
+  `${me} has stopped, or has closed its dashboard. Start it with “meshd up” or “meshd local start ${me}”, then run “meshd dashboard” for a new address.`;
+
 // Asks once, and a daemon again and again: the less often the more nodes it has, never unseen.
 export async function follow() {
+  const silence = mesh.scene && setTimeout(reportSilence, PATIENCE_MS);
   try {
     if (!mesh.scene || !document.hidden)
       absorb(await ask("/v1/scene", mesh.scene?.cursors ?? { events: 0, shards: 0 }));
   } catch (error) {
     if (!mesh.scene) throw error;
-    mesh.trouble = error.message;
+    mesh.trouble = error instanceof NoAnswer ? stopped(mesh.scene) : error.message;
   }
+  clearTimeout(silence);
   changes.notify();
   const hurries = mesh.scene.has_more && !mesh.trouble && !document.hidden;
   if (isLive()) setTimeout(follow, hurries ? 0 : 1500 + 2 * mesh.scene.states[0].nodes.length);

@@ -3,7 +3,8 @@ import { act, AnswerCache, ask, changes, session } from "./api.js";
 import { FRAME_S, frameStart } from "./frame.js";
 import { isLive, mesh, now, pairKey } from "./mesh.js";
 
-const PIECES_AROUND = 8;
+const PLAN_PIECES_AROUND = 48; // four hours, which is the usual length of a contact plan
+const PIECES_AROUND = 8; // of a lattice, whose pieces are costly, or of standing links
 const PING_EVERY_MS = 5_000;
 const PINGS_MAX = 2_000;
 
@@ -14,8 +15,10 @@ let pingAt = 0;
 
 // A failure changes the prediction from now on: what was drawn of the past stays.
 // A piece of a lattice takes dozens of searches, so the path at the cursor is asked for first.
+// A route over standing links follows their measured delays, so it is renewed with each scene.
 function piece([a, b], at_s, cursor) {
-  const version = at_s + FRAME_S < now() ? null : mesh.topology;
+  const isStanding = pieces.peek([a, b, at_s])?.basis === "standing";
+  const version = at_s + FRAME_S < now() ? null : isStanding ? mesh.heardAt : mesh.topology;
   return pieces.get([a, b, at_s], version, async (old, show) => {
     const since = now();
     if (!old && cursor && isLive() && mesh.scene.is_lattice)
@@ -47,19 +50,27 @@ function clipped(span, from, to) {
   };
 }
 
-// What is known of a route at t and, nearest first, on the axis around it.
+// What is known of a route at t and, nearest first, on the axis around it and up to its next change.
 export function routeOf(ends, t, [from, to]) {
   const { start_s, end_s } = mesh.scene;
   const last = Math.max(end_s, now()) - 0.001;
   const here = frameStart(Math.min(t, last));
   const { value, error } = piece(ends, here, Math.min(t, last));
   const known = value ? [value] : [];
-  for (let k = 1; value && k <= PIECES_AROUND; k++)
-    for (const at of [here + k * FRAME_S, here - k * FRAME_S])
-      if (at <= Math.min(last, Math.max(to, t + FRAME_S)) && at + FRAME_S > Math.max(from, start_s))
-        known.push(piece(ends, at).value);
-  const spans = known.flatMap((each) => each?.spans ?? []).sort((x, y) => x.begin_s - y.begin_s);
   const span = value?.spans.findLast((each) => each.begin_s <= t);
+  const isSteady = (part) =>
+    part?.spans.every((each) => each.begin_s <= t || String(each.path) === String(span?.path));
+  const reach = ["lattice", "standing"].includes(value?.basis) ? PIECES_AROUND : PLAN_PIECES_AROUND;
+  let seeksChange = value?.basis !== "standing" && isSteady(value);
+  for (let k = 1; value && k <= reach; k++) {
+    const [ahead, behind] = [here + k * FRAME_S, here - k * FRAME_S];
+    if (ahead <= last && (seeksChange || ahead <= Math.max(to, t + FRAME_S))) {
+      known.push(piece(ends, ahead).value);
+      seeksChange &&= isSteady(known.at(-1));
+    }
+    if (behind + FRAME_S > Math.max(from, start_s)) known.push(piece(ends, behind).value);
+  }
+  const spans = known.flatMap((each) => each?.spans ?? []).sort((x, y) => x.begin_s - y.begin_s);
   const pinged = pings.get(pairKey(...ends));
   const measured =
     pinged?.rows ?? known.flatMap((each) => each?.measured ?? []).sort((x, y) => x[0] - y[0]);
@@ -69,6 +80,7 @@ export function routeOf(ends, t, [from, to]) {
     spans,
     span,
     measured,
+    steadyUntil: seeksChange ? Math.min(end_s, here + reach * FRAME_S) : null,
     basis: value?.basis,
     note: pinged?.note,
     changes: spans.filter((each, k) => k && String(each.path) !== String(spans[k - 1].path)),

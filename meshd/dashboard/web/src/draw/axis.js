@@ -105,7 +105,7 @@ export class Axis {
     const look = (this.look = lookOf(view.theme));
     Object.assign(this, {
       left: width < 600 ? 76 : 112,
-      wide: width - (width < 600 ? 130 : 184),
+      wide: width - (width < 600 ? 142 : 184),
       rows: [...mesh.work.rows.values()],
     });
     this.body.parentElement.style.height = `${this.rows.length * ROW}px`;
@@ -140,7 +140,8 @@ export class Axis {
     });
     while (align === "right" && text.length > 2 && g.measureText(text).width > x - 4)
       text = `…${text.slice(2)}`;
-    g.fillText(text, x, y);
+    // A label on the right is narrowed to fit, because a number cannot lose its digits.
+    g.fillText(text, x, y, align === "left" ? this.head.clientWidth - x - 2 : undefined);
   }
 
   #clipped(g, paint) {

@@ -128,6 +128,11 @@ export function RoutePanel({ route, snapshot }) {
           <span class="sub block">Then {then(next)}</span>
         </p>
       )}
+      {route.steadyUntil > view.t && (
+        <p class="sub">
+          No change is predicted for the next {duration(route.steadyUntil - view.t)}.
+        </p>
+      )}
       {path.length > 0 && <h3>{count(path.length - 1, "hop")}, one way</h3>}
       <ol class="hops">
         {path.map((key, k) => (
@@ -224,7 +229,7 @@ export function PairPanel({ snapshot }) {
       <button class="action" onClick={() => select("route", [a, b])}>
         Show the route
       </button>
-      <Fault keys={view.ids} snapshot={snapshot} />
+      {(isOpen || link?.fault) && <Fault keys={view.ids} snapshot={snapshot} />}
       <List
         title="Contacts"
         items={contacts}
@@ -388,7 +393,7 @@ export function NodePanel({ snapshot }) {
       )}
       <List
         title="Contacts to come"
-        items={contacts.filter((each) => each.begin > view.t)}
+        items={contacts.filter((each) => each.begin > view.t).sort((x, y) => x.begin - y.begin)}
         row={(each) => (
           <Row title={pair(each.peer)} value={`in ${duration(each.begin - view.t)}`} />
         )}
