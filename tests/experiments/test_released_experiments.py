@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
@@ -25,8 +25,8 @@ def scripts_named(name: str) -> list[Path]:
     return [path for path in SCRIPTS if path.stem == name]
 
 
-def test_the_release_has_all_its_scripts() -> None:
-    assert len(SCRIPTS) == 22
+def test_each_release_has_all_its_scripts() -> None:
+    assert Counter(path.parents[1].name for path in SCRIPTS) == {"0.10.0": 22, "0.11.0": 22}
 
 
 @pytest.mark.long
