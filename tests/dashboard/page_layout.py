@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from playwright.sync_api import FrameLocator, Page
 
-PARTS = "html, header, #facts, #notices, #time, #ahead, #why"
+PARTS = "html, header, #facts, #time, #ahead, #why"
 """Selector of the elements that must have room for all of their content."""
 
 _CUT = """parts => parts
@@ -15,11 +15,8 @@ _CUT = """parts => parts
 
 _DRAWN = """async (canvas) => {
   const g = canvas.getContext("2d");
-  const texts = {};
-  g.fillText = (text, x) => {
-    const { actualBoundingBoxLeft, actualBoundingBoxRight } = g.measureText(text);
-    texts[text] = x >= actualBoundingBoxLeft && x + actualBoundingBoxRight <= canvas.clientWidth;
-  };
+  const texts = [];
+  g.fillText = (text) => texts.push(text);
   const { frames } = meshd.stage;
   meshd.view.camera = { ...meshd.view.camera };
   dispatchEvent(new Event("resize"));
@@ -35,6 +32,6 @@ def cut_parts(page: Page | FrameLocator) -> list[str]:
     return page.locator(PARTS).evaluate_all(_CUT)
 
 
-def drawn_texts(page: Page, canvas: str) -> dict[str, bool]:
-    """Return each text that is drawn on a canvas, with whether it lies wholly inside."""
+def drawn_texts(page: Page, canvas: str) -> list[str]:
+    """Return the texts that are drawn on a canvas. The picture leaves out those without room."""
     return page.locator(canvas).evaluate(_DRAWN)

@@ -178,14 +178,12 @@ def test_nothing_is_cut_at_any_width(page: Page, width: int) -> None:
     page.click("#paused")
 
 
-def test_no_name_lies_under_a_notice(page: Page) -> None:
-    page.keyboard.press(" ")
-    notice = page.locator("#paused")
-    notice.evaluate("notice => notice.style.cssText = 'width: 100%; height: 100vh'")
-    assert drawn_texts(page, "#over") == {}
-    notice.evaluate("notice => notice.click()")
-    expect(notice).to_have_count(0)
-    assert "near (this)" in drawn_texts(page, "#over")
+def test_no_name_lies_under_the_list_of_newest_jobs(page: Page) -> None:
+    jobs = page.locator("#jobs")
+    jobs.evaluate("list => list.style.cssText = 'display: grid; width: 100vw; height: 100vh'")
+    covered = drawn_texts(page, "#over")
+    jobs.evaluate("list => list.style.cssText = ''")
+    assert covered == [] and "near (this)" in drawn_texts(page, "#over")
 
 
 @pytest.mark.extended

@@ -155,14 +155,18 @@ function NewestJob({ id }) {
   );
 }
 
-// A daemon's page says so in the picture whenever it does not show the present.
-const NotLive = () =>
-  isLive() &&
-  !view.live && (
-    <button id="paused" onClick={goLive}>
-      {view.playing ? "Not live" : "Paused"}: {offset()}. <b>Go live</b>
-    </button>
-  );
+// Says how far the cursor is from the present or the start. It stands out if a daemon's page is not live.
+const Offset = () => (
+  <span id="ahead">
+    {isLive() && !view.live ? (
+      <button id="paused" onClick={goLive}>
+        <b>{view.playing ? "Not live" : "Paused"}:</b> {offset()}. <u>Go live</u>
+      </button>
+    ) : (
+      offset()
+    )}
+  </span>
+);
 
 // The panel stays in place, so that it can keep the focus. Each selection starts at its top.
 function Why({ snapshot, route }) {
@@ -208,7 +212,7 @@ function TimeControls({ jump }) {
       <time id="clock" title={iso(view.t)}>
         {clock(view.t)} <small>UTC</small>
       </time>
-      <span id="ahead">{offset()}</span>
+      <Offset />
       <ul id="jobs" aria-label="Newest jobs">
         {newestJobs(4).map((id) => (
           <NewestJob id={id} />
@@ -334,12 +338,9 @@ export function Page({ snapshot, route, notice, jump }) {
             </span>
           ))}
         </p>
-        <div id="notices">
-          <p id="notice" role="alert" hidden={!notice}>
-            {notice}
-          </p>
-          <NotLive />
-        </div>
+        <p id="notice" role="alert" hidden={!notice}>
+          {notice}
+        </p>
       </main>
       <Why snapshot={snapshot} route={route} />
       <footer id="dock">

@@ -136,7 +136,7 @@ export class Stage {
   // Returns the parts of the picture that lie under a legend or a notice, as [x, y, width, height].
   #coveredBoxes() {
     const { x, y } = this.element.getBoundingClientRect();
-    return [...document.querySelectorAll("#key, #jobs, #notices > *")]
+    return [...document.querySelectorAll("#key, #jobs, #notice")]
       .map((element) => element.getBoundingClientRect())
       .filter((box) => box.width)
       .map((box) => [box.x - x, box.y - y, box.width, box.height].map(Math.round));
