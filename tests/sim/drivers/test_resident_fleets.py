@@ -98,3 +98,22 @@ def test_a_revoked_origins_folder_passes_on_but_its_code_never_runs_again(tmp_pa
         mesh.run_for(40)
         assert starts(mesh, "sat").startswith("122222")
         assert starts(mesh, "sat").count("1") == 1
+
+
+def test_a_node_that_a_wiped_origin_missed_is_a_difference_that_apply_removes(tmp_path):
+    table = 'program = "fire:watch"\non = ["s-*"]\nhealthy-after = "10s"\nenv = { EDITION = "2" }'
+    (tmp_path / "pyproject.toml").write_text(f"[tool.meshd.resident.fire]\n{table}\n")
+    with started(tmp_path, ["g", "s-1", "s-2"], ["s-*"]) as mesh:
+        mesh.kill("s-2")
+        mesh.do({"do": "wipe", "nodes": ["g"], "for": "1s"})
+        mesh.run_for(30)
+        ground = mesh.client("g")
+        ground.update_resident("fire", "fire:watch", on=["s-1"], **edition(tmp_path, "2"))
+        mesh.restart("s-2")
+        mesh.run_for(60)
+        assert ground.resident("fire")["status"] == "degraded"
+        (item,) = ground.apply(tmp_path)["items"]
+        assert "nodes added: s-2" in item["changes"]
+        mesh.run_for(60)
+        assert ground.resident("fire")["status"] == "running"
+        assert starts(mesh, "s-2")[-1] == "2"
