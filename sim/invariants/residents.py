@@ -216,8 +216,13 @@ class ResidentRollouts(Invariant):
         return copy is None and has_new_origin and shown.state == "resident-exists"
 
     def _is_only_asked(self, origin: Host, order: ResidentView, node: NodeId) -> bool:
-        """Return whether a node has forgotten a takeover of which its old origin still knows."""
-        if (node, origin.id, order.name) not in self._lost_takeovers:
+        """Return whether no user has chosen a node since it or its origin lost that choice.
+
+        Either the node has forgotten a takeover of which its old origin still knows, or the origin
+        has lost its disk, and learnt of the node only after its latest update.
+        """
+        has_lost_takeover = (node, origin.id, order.name) in self._lost_takeovers
+        if not has_lost_takeover and (origin.id not in self._forgetful or order.is_stopped):
             return False
         member = origin.running.residents.origin.rollouts[order.name].nodes[node]
         return waive(self.reached, Waiver.LOST_RESIDENT, not member.chosen_at)

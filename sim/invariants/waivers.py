@@ -69,8 +69,9 @@ class Waiver(StrEnum):
     LOST_RESIDENT = "lost-resident"
     """A node lacks the latest version of a resident program.
 
-    The waiver applies only if the program's origin has lost that version with its disk, if no node
-    has one of its files after a disk was lost or restored, or if the node has forgotten a takeover.
+    The waiver applies only if the program's origin has lost that version or its record of the node
+    with its disk, if no node has one of its files after a disk was lost or restored, or if the node
+    has forgotten a takeover.
     """
     LOST_LETTERS = "lost-letters"
     """A letter is lost, repeated or held back.

@@ -77,6 +77,7 @@ FINDINGS = {
     "retry-removed-before-a-restore": "A restored job may use a removed retry's number again.",
     "learner-of-a-restarted-leader": "A guardian that was never admitted is no part of a majority.",
     "removal-lost-by-a-majority": "A guardian keeps a job whose tombstones are all lost.",
+    "node-reports-after-an-update": "An origin without its disk updates only the nodes it knows.",
 }
 """The name of each stored scenario, and what it shows."""
 
