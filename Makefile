@@ -71,11 +71,11 @@ test-extended: setup ## Run the tests that CI leaves out: the slowest, and those
 test-macos: setup ## Run the quick tests under an imitation of macOS
 	PYTHONPATH="$$PWD/tests/macos/imitation" $(PYTEST) -m 'not long' $(ARGS)
 
-interop: setup $(JS) ## Test daemons against a js-libp2p peer (needs node 20 and npm)
+interop: setup $(JS) ## Test daemons against a js-libp2p peer (needs Node.js 26 and npm)
 	$(BIN)/python -m pytest tests/interop $(ARGS)
 
 $(JS): tests/interop/package-lock.json
-	command -v npm >/dev/null || { echo 'The js-libp2p peer needs node 20 or later, and npm.' >&2; exit 1; }
+	command -v npm >/dev/null || { echo 'The js-libp2p peer needs Node.js 26, and npm.' >&2; exit 1; }
 	cd tests/interop && npm ci --loglevel=error
 	touch $@
 
@@ -101,7 +101,7 @@ docs: setup $(MERMAID) ## Write the generated pages of docs/, and build the sear
 	$(BIN)/python -m sphinx -q --fail-on-warning --keep-going -b html -d build/doctrees docs build/site
 	echo 'Open build/site/index.html'
 
-page: ## Build the dashboard from meshd/dashboard/web (needs node 20 and npm; users need neither)
+page: ## Build the dashboard from meshd/dashboard/web (needs Node.js 26 and npm; users need neither)
 	cd meshd/dashboard/web && { [ node_modules -nt package-lock.json ] || npm ci --loglevel=error; } && npm run --silent build
 
 pictures: setup ## Take the manual's pictures of the dashboard (needs Chromium or Chrome)
@@ -133,13 +133,13 @@ long: setup ## Run what CI leaves out; resumes after Ctrl-C (ARGS=--list shows t
 	OPENBLAS_NUM_THREADS=1 $(BIN)/python -m tests.long $(ARGS)
 
 PIN := UV_PYTHON_DOWNLOADS=never UV_SYSTEM_CERTS=1 $(BIN)/uv pip compile --quiet --universal \
-  --generate-hashes --no-header --no-annotate --python-version 3.11
+  --generate-hashes --no-header --no-annotate --python-version 3.14
 # These packages run ONNX and WebAssembly. They are the part `runtimes` of `make install`.
 RUNTIMES := flatbuffers ml-dtypes onnx onnxruntime wasmtime
 # A node also does without these: plots, simulations, and the parts of libp2p that meshd disables.
 NOT_ON_NODES := contourpy cycler fonttools kiwisolver matplotlib networkx pillow pyparsing \
   python-dateutil time-machine markdown-it-py mdurl pygments aioquic charset-normalizer grpcio \
-  httpcore httpx ifaddr mypy-protobuf pylsqpack pyopenssl requests service-identity \
+  httpcore httpx ifaddr mypy-protobuf pylsqpack requests \
   types-protobuf types-requests urllib3 zeroconf
 
 lock: $(READY) ## Pin the dependencies of pyproject.toml again: for developers, users and satellites

@@ -13,6 +13,7 @@ set -e
 
 export UV_SYSTEM_CERTS=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 export UV_BUILD_CONSTRAINT=requirements.lock # pins the build backend, which install.lock lacks
+version=$(cat .python-version)
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 trap 'exit 130' INT TERM
@@ -22,10 +23,9 @@ fail() {
   exit 1
 }
 
-# is_suitable PYTHON MODULE [MINOR]: succeeds if meshd supports that Python, it has the module, and
-# it is no newer than 3.MINOR.
+# is_suitable PYTHON MODULE: succeeds if that Python has the version that meshd needs, and the module.
 is_suitable() {
-  "$1" -c "import sys, $2; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, ${3:-14}))" 2>/dev/null
+  "$1" -c "import sys, $2; sys.exit('%d.%d' % sys.version_info[:2] != '$version')" 2>/dev/null
 }
 
 # add_uv ENV: installs the version of uv that requirements.lock pins.
@@ -42,42 +42,34 @@ add() {
     fail 'the installation failed; docs/install.md lists the systems that are known to work'
 }
 
-# Has uv download Python 3.13, and sets $python to it. If that fails, $obstacle gives the reason.
+# Has uv download Python, and sets $python to it. If that fails, $obstacle gives the reason.
 fetch_python() {
   if ! uv=$(command -v uv); then
     obstacle='install uv, or python3 with its venv module (Debian, Ubuntu: python3-venv)'
     python3 -m venv "$scratch/uv" >/dev/null 2>&1 && add_uv "$scratch/uv" || return
     uv=$scratch/uv/bin/uv
   fi
-  obstacle='uv cannot fetch Python 3.13; install it, and add PYTHON=/its/path to this command'
-  UV_PYTHON_INSTALL_BIN=0 "$uv" python install 3.13 &&
-    python=$("$uv" python find --no-project --system --python-preference only-managed 3.13)
+  obstacle="uv cannot fetch Python $version; install it, and add PYTHON=/its/path to this command"
+  UV_PYTHON_INSTALL_BIN=0 "$uv" python install "$version" &&
+    python=$("$uv" python find --no-project --system --python-preference only-managed "$version")
 }
 
-# Sets $python to a suitable interpreter. Python 3.14 is the last resort, since it has no tokens.
+# Sets $python to a suitable interpreter.
 find_python() {
   python=$PYTHON
   [ -z "$python" ] || return 0
-  # The newest comes first, because 3.13 runs the nodes about 1.2 times as fast as 3.11.
-  for python in python3.13 python3.12 python3.11 python3; do
-    if is_suitable "$python" ensurepip 13; then return; fi
+  for python in "python$version" python3; do
+    if is_suitable "$python" ensurepip; then return; fi
   done
-  echo "meshd prefers Python 3.11 to 3.13 with its venv module, and found" \
-    "$(python3 --version 2>/dev/null || echo none): taking 3.13 through uv"
-  if fetch_python; then return; fi
-  for python in python3.14 python3; do
-    if is_suitable "$python" ensurepip; then
-      echo 'Python 3.13 is not available, so meshd takes 3.14, on which tokens do not work'
-      return
-    fi
-  done
-  fail "$obstacle"
+  echo "meshd needs Python $version with its venv module, and found" \
+    "$(python3 --version 2>/dev/null || echo none): taking $version through uv"
+  fetch_python || fail "$obstacle"
 }
 
 # make_environment LOCK [editable]: creates $env unless it is usable, and installs what LOCK pins.
 make_environment() {
   [ -z "$PYTHON" ] || is_suitable "$PYTHON" ensurepip ||
-    fail "PYTHON=$PYTHON is not a Python 3.11 to 3.14 with its venv module"
+    fail "PYTHON=$PYTHON is not a Python $version with its venv module"
   if [ -n "$PYTHON" ] || ! is_suitable "$env/bin/python" pip; then
     find_python
     echo "Making $env with $("$python" --version)"

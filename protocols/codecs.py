@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -58,10 +58,8 @@ LinkMessage: TypeAlias = (
 )
 """Any message that two neighbours exchange directly over their link."""
 
-T = TypeVar("T")
 
-
-class Codec(Generic[T]):
+class Codec[T]:
     """A msgpack encoder and validating decoder for one set of message types.
 
     Args:

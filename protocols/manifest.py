@@ -50,6 +50,6 @@ def parts_in(data: bytes) -> list[FilePart]:
     try:
         rows = [line.split(" ") for line in data.decode().splitlines()[1:]]
         parts = [FilePart(cids.check(cid), abs(int(size))) for cid, size in rows]
-    except (ValueError, MeshError):
+    except ValueError, MeshError:
         return []
     return parts if encode_manifest(parts) == data else []

@@ -13,7 +13,6 @@ from hypothesis import settings
 from xdist.scheduler import LoadFileScheduling
 
 import meshd.host.adapters.libp2p  # noqa: F401 (on Python 3.14, libp2p needs its import hook)
-from meshd.base.distribution import missing_packages
 from meshd.base.telemetry import disable_telemetry
 from meshd.host.adapters.terminal import NO_PROGRESS_VARIABLE
 from meshd.scheduler.placement import auction
@@ -66,8 +65,6 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     needs = item.get_closest_marker("linux")
     if needs and (sys.platform != "linux" or "MACOS_PLAYED" in os.environ):
         pytest.skip(f"needs Linux: {needs.args[0]}")
-    if item.get_closest_marker("tokens") and "biscuit-python" in missing_packages():
-        pytest.skip("needs biscuit-python, which has no wheel for Python 3.14")
 
 
 class FileScheduling(LoadFileScheduling):

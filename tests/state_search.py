@@ -6,9 +6,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
-from typing import TypeVar
-
-State = TypeVar("State")
 
 
 @dataclass(frozen=True)
@@ -30,7 +27,7 @@ class SearchResult:
         return "\n".join([summary, *steps])
 
 
-def search(
+def search[State](
     initial: State,
     steps: Callable[[State], Iterable[tuple[object, State]]],
     breach: Callable[[State], str | None],

@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 60
     container:
       # As root on Debian 12, .ci/run installs the system packages that its tests need.
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       # The tests of the sandbox and the emulator create namespaces, and leave orphans to init.
       options: --privileged --init
     steps:
@@ -24,7 +24,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 24
+          node-version: 26
       - name: Let git read a checkout that belongs to the runner's user
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

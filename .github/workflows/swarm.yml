@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
     steps:
       - uses: actions/checkout@v6
         with:

@@ -1,5 +1,5 @@
 # Build from the root of a checkout: docker build -f docs/container/Dockerfile -t meshd .
-FROM python:3.13-slim
+FROM python:3.14-slim
 
 ENV PATH=/opt/meshd/bin:/usr/local/bin:/usr/bin:/bin
 COPY install.lock /src/

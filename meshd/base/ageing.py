@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Container
 from itertools import islice
-from typing import Any, TypeVar
-
-K = TypeVar("K")
+from typing import Any
 
 KEPT_DAYS = 14
 """Number of days for which an entry is kept at least, unless its cache is full."""
@@ -26,7 +24,7 @@ class AgeLimit:
     def on_write(self) -> None:
         self._writes[-1] += 1
 
-    def end_day(self, cache: dict[K, Any], kept: Container[K] = ()) -> None:
+    def end_day[K](self, cache: dict[K, Any], kept: Container[K] = ()) -> None:
         """Evict the entries that are older than all recent writes, except those in `kept`."""
         for key in list(islice(cache, max(0, len(cache) - sum(self._writes)))):
             if key not in kept:

@@ -28,15 +28,6 @@ OPTIONAL_MODULES = {
 }
 """The modules that meshd imports but a satellite's installation lacks, each with its package."""
 
-LIMITED_PACKAGES = {
-    "biscuit-python": ("biscuit_auth", "tokens cannot be issued or checked"),
-    "coincurve": ("coincurve", "libp2p peers with secp256k1 keys are refused"),
-}
-"""The packages without a wheel for Python 3.14, each with its module and the effect of its lack."""
-
-LIMITED_ADVICE = "install meshd with Python 3.11 to 3.13, since the package has no wheel for 3.14"
-"""The remedy for a missing package of `LIMITED_PACKAGES`."""
-
 
 @cache
 def installed_version() -> str:
@@ -53,18 +44,6 @@ def has_runtime(kind: str) -> bool:
     The first answer holds for the life of the process, as the kinds that a daemon advertises do.
     """
     return kind not in RUNTIME_PACKAGES or find_spec(RUNTIME_PACKAGES[kind]) is not None
-
-
-@cache
-def missing_packages() -> tuple[str, ...]:
-    """Return those of the `LIMITED_PACKAGES` that this process cannot import."""
-    return tuple(name for name, (module, _) in LIMITED_PACKAGES.items() if not find_spec(module))
-
-
-def missing_package(package: str) -> MeshError:
-    """Return the error to raise if one of the `LIMITED_PACKAGES` is needed, but not installed."""
-    effect = LIMITED_PACKAGES[package][1]
-    return MeshError("missing-package", f"{effect} without {package}; {LIMITED_ADVICE}")
 
 
 def install_command(*requirements: str) -> str:

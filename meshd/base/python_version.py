@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from annotationlib import Format
 from collections.abc import Callable
 from contextlib import suppress
 from inspect import Signature, signature
@@ -20,14 +21,9 @@ def python_version() -> str:
 def signature_of(function: Callable[..., object]) -> Signature:
     """Return the signature of a user's function, whose annotations may have undefined names.
 
-    Python 3.14 allows those, such as names under `TYPE_CHECKING`, but `inspect` evaluates them.
+    Python allows those, such as names under `TYPE_CHECKING`, but `inspect` evaluates them.
     """
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return signature(function, annotation_format=Format.FORWARDREF)
-    else:
-        return signature(function)
+    return signature(function, annotation_format=Format.FORWARDREF)
 
 
 def python_platform() -> str:

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 
 from protocols.priority import Priority
 
 INTERACTIVE_WEIGHT = 4
 """Bytes of interactive frames that may precede each byte of bulk, which thus gets a fifth."""
 
-Frame = TypeVar("Frame")
 
-
-class SendQueue(Generic[Frame]):
+class SendQueue[Frame]:
     """The frames that wait for one direction of a link. Each class keeps its order.
 
     Control frames go first. Interactive frames come next, unless bulk has fallen below its share.

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 from protocols.types import Instant
 
-Key = TypeVar("Key", bound=Hashable)
 
-
-class Timers(Generic[Key]):
+class Timers[Key: Hashable]:
     """A binary heap with lazy deletion. Equal deadlines fire in the order they were set in."""
 
     def __init__(self) -> None:

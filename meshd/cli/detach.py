@@ -48,7 +48,7 @@ def fork_daemon(home: Path) -> dict[str, Any] | None:
     except _EarlyExit as error:
         print_error(error, "--json" in sys.argv)
         raise typer.Exit(max(error.status, 1)) from None
-    except (KeyboardInterrupt, MeshError):
+    except KeyboardInterrupt, MeshError:
         _end(child)
         raise
 

@@ -234,7 +234,7 @@ def _await(client: Client, job: str, *, live: bool, json: bool) -> None:
         return wait_for_job(client, job, json, quiet=True)
     try:
         _follow(client, job, live=live)
-    except (KeyboardInterrupt, BrokenPipeError):
+    except KeyboardInterrupt, BrokenPipeError:
         with suppress(MeshError):  # The job may have ended already.
             client.post(job_path(job, "/cancel"))
             print_status(f"{job} is cancelled")

@@ -7,7 +7,6 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.client.options.groups import Group
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.file import ProjectFile, has_table
 from meshd.client.project.keys import WorkKind
@@ -23,7 +22,7 @@ ProjectFolder = Annotated[
 ]
 
 
-def describe(
+def describe[Group](
     context: typer.Context, kind: WorkKind, typed: DescribedWork[Group], project: Path | None
 ) -> DescribedWork[Group]:
     """Return the work of a command: as it was typed, or from its table with the typed options."""

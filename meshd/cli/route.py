@@ -236,9 +236,8 @@ def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> l
 
     asked = {name: options[name] for name in QUERY}
     plot = options["plot"]
-    query = RouteQuery(
-        **asked | {"timeline": asked["timeline"] or ("1h" if plot else None)}
-    ).check()
+    asked["timeline"] = asked["timeline"] or ("1h" if plot else None)
+    query = RouteQuery(**asked).check()
     rules = [f"{key}={options[key]}" for key in ("isl", "routing") if options[key]]
     others = list(options["catalog"] or ()), options["plan"], [*(options["link"] or ()), *rules]
     names = dict.fromkeys(options["constellations"] or (None,))

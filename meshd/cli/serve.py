@@ -213,7 +213,7 @@ def _wait_or_stop(client: Client, answer: dict[str, Any]) -> dict[str, Any]:
     """Wait until the model is loaded, and stop serving it if the wait fails or is interrupted."""
     try:
         return _wait_until_loaded(client, answer)
-    except (KeyboardInterrupt, MeshError):
+    except KeyboardInterrupt, MeshError:
         with suppress(MeshError):
             client.post(f"{served_path(answer['name'])}/stop")
         raise

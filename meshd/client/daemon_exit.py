@@ -41,6 +41,6 @@ def _is_up(client: Client) -> bool:
         return is_locked(client.home)
     try:
         client.get("/v1/id")
-    except (OSError, MeshError):
+    except OSError, MeshError:
         return False
     return True

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, ClassVar, NamedTuple, NoReturn, ParamSpec, TypeVar, cast
+from typing import Any, ClassVar, NamedTuple, NoReturn, cast
 
 from meshd.apps.executor.errors import BrokenMeshExecutor
 from meshd.apps.executor.pickling import (
@@ -41,8 +41,6 @@ from protocols.errors import InputError
 STORED_FUNCTION_BYTES = 1 << 20
 """Size from which a pickled function is stored like a value, instead of going with each batch."""
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _sessions: weakref.WeakSet[ExecutorSession] = weakref.WeakSet()
 """The sessions to wait for at exit. A session's threads keep it alive until it is closed."""
@@ -71,7 +69,9 @@ class PoolWorker:
     _number: int = field(repr=False)
     _executor: MeshExecutor = field(repr=False)
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> MeshFuture[T]:
+    def submit[**P, T](
+        self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> MeshFuture[T]:
         """Run a call on this worker, after the earlier calls that were submitted to it.
 
         The call never moves. Its future raises `WorkerLost` if the worker ends first.
@@ -171,7 +171,9 @@ class MeshExecutor(Executor):
                 raise TimeoutError(f"{message}; `meshd nodes` shows the free slots")
             return self.workers
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> MeshFuture[T]:
+    def submit[**P, T](
+        self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> MeshFuture[T]:
         """Schedule `fn(*args, **kwargs)` on any worker, and return its future.
 
         The function and its arguments are pickled before this returns, so later changes to them do
@@ -186,12 +188,13 @@ class MeshExecutor(Executor):
             return cast("MeshFuture[T]", submit_dask_batch(self.submit, fn, args))
         return self._submit(fn, args, kwargs, None)
 
-    def map(
+    def map[T](
         self,
         fn: Callable[..., T],
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int = 1,
+        buffersize: int | None = None,
     ) -> Iterator[T]:
         """Schedule a call for each item at once, and return an iterator over the results in order.
 
@@ -204,9 +207,13 @@ class MeshExecutor(Executor):
             timeout: Seconds after this call at which waiting for a result raises `TimeoutError`.
             chunksize: Above 1, the number of items that are pickled together and run as one call,
                 as in a process pool. Otherwise batches adapt to the duration of the calls.
+            buffersize: The number of chunks that may be submitted before their results are read,
+                so that the iterables may be endless. Each item is then a call of its own.
         """
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
+        if buffersize is not None:
+            return super().map(fn, *iterables, timeout=timeout, buffersize=buffersize * chunksize)
         self._check()
         deadline = None if timeout is None else time.monotonic() + timeout
         function = self._prepare(ChunkFunction(fn) if chunksize > 1 else fn, is_shared=True)
@@ -295,7 +302,7 @@ class MeshExecutor(Executor):
                 if cid not in self._values:
                     self._session.drop(cid)
 
-    def _submit(
+    def _submit[T](
         self, fn: Callable[..., T], args: tuple[Any, ...], kwargs: Any, worker: int | None
     ) -> MeshFuture[T]:
         self._check()

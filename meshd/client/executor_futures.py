@@ -7,12 +7,10 @@ import threading
 from collections.abc import Iterable
 from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from meshd.apps.executor.pickling import Pickled, _Named, pickled
 from meshd.apps.executor.worker.frames import PACKAGE
-
-T = TypeVar("T")
 
 
 class CallOwner(Protocol):
@@ -26,7 +24,7 @@ _inputs: ContextVar[list[MeshFuture[Any]]] = ContextVar("inputs")
 """The futures that have been found so far, while the arguments of a call are being pickled."""
 
 
-class MeshFuture(Future[T]):
+class MeshFuture[T](Future[T]):
     """The future of a call on the mesh. An interrupt while waiting for it stops the call.
 
     As an argument of another call, or inside one, it is replaced by its result. That call starts

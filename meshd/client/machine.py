@@ -11,13 +11,10 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from contextvars import ContextVar
 from http.client import HTTPConnection
 from pathlib import Path
-from typing import TypeVar
 
 from meshd.base.resident_variables import FOLDER_VARIABLE
 from meshd.host.adapters.home_folder import PROGRAM_DATA
 from protocols.errors import MeshError
-
-T = TypeVar("T")
 
 _current: ContextVar[CancelToken | None] = ContextVar("cancel_token", default=None)
 
@@ -104,7 +101,7 @@ class ClientMachine:
         """Return the exception to raise for an error response of the node."""
         return error
 
-    async def run_blocking(self, call: Callable[[], T]) -> T:
+    async def run_blocking[T](self, call: Callable[[], T]) -> T:
         """Run a call in a worker thread. A cancelled task does not wait for that thread."""
         import anyio  # imported lazily, so that blocking programs do not load it
 
@@ -124,7 +121,7 @@ class CancelToken:
         self._sockets: list[socket.socket] = []
         self._lock = threading.RLock()  # The garbage collector may close a request at any time.
 
-    def run(self, call: Callable[[], T]) -> T:
+    def run[T](self, call: Callable[[], T]) -> T:
         """Make a call in this thread, and let `cancel` end the requests that it opens."""
         previous = _current.set(self)
         try:

@@ -74,7 +74,7 @@ class ResidentProject:
             raise InputError("bad-project", self.table.located("program", message))
         for warning in self.table.warnings:
             warn(warning)
-        options = self.options | {"folder": self.folder.absolute()}
+        options = {**self.options, "folder": self.folder.absolute()}
         exclude = as_names(options.pop("exclude", ()))
         names = [*self._listed_files(exclude), *self._own_script()]
         wanted = as_paths(options.get("requirements", ()))

@@ -41,7 +41,7 @@ class _SentFile(msgspec.Struct, frozen=True, array_like=True):
             if status.st_size != self.size or self.cid is None:
                 return True
             return BlobSet().add(Content.of(path)) != self.cid
-        except (OSError, InputError):
+        except OSError, InputError:
             return False
 
 

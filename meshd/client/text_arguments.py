@@ -8,11 +8,9 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 
 from protocols.errors import InputError
-
-T = TypeVar("T")
 
 _DATA = (
     *("self", "body", "content", "state", "stdin", "frames"),
@@ -47,7 +45,7 @@ def as_text(value: str | _Binary, subject: str, code: str = "bad-request") -> st
         raise InputError(code, message) from None
 
 
-def checks_text(calls: type[T]) -> type[T]:
+def checks_text[T](calls: type[T]) -> type[T]:
     """Pass the text arguments of a class's constructor and public methods through `as_text`."""
     for name, member in list(vars(calls).items()):
         if inspect.isfunction(member) and (name == "__init__" or not name.startswith("_")):
@@ -55,7 +53,7 @@ def checks_text(calls: type[T]) -> type[T]:
     return calls
 
 
-def _with_checked_text(method: Callable[..., T]) -> Callable[..., T]:
+def _with_checked_text[T](method: Callable[..., T]) -> Callable[..., T]:
     names = list(inspect.signature(method).parameters)
     code = _ERROR_CODES.get(method.__name__, "bad-request")
 

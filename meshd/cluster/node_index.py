@@ -9,7 +9,7 @@ from collections import ChainMap
 from collections.abc import Iterable, Mapping, MutableMapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
@@ -21,8 +21,6 @@ from protocols.types import NodeId
 
 ObjectArray: TypeAlias = NDArray[Any]
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 ROSTER_INDEXES_MAX = 4
 """Maximum number of plans for which a roster caches its node index.
@@ -31,7 +29,7 @@ This is enough for the previous, the current and the next plan.
 """
 
 
-class LayeredMap(ChainMap[K, V]):
+class LayeredMap[K, V](ChainMap[K, V]):
     """A `ChainMap` of one node's own entries over those that all nodes share, with fast lookups.
 
     The general class raises and catches a KeyError for each shared entry, which is much slower.

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from meshd.core.effects import Persist, ReadBlob, RunShard, StopShard
 
 Row: TypeAlias = tuple[str, bytes | None]
 """A write to the key-value store, as (key, value). A value of None deletes the key."""
 
-E = TypeVar("E")
 
 WRITE_BARRIER = Persist("write-barrier", None)
 """The deletion of a row that never exists, which makes later effects wait for all earlier writes.
@@ -23,7 +22,7 @@ _UNDELAYED = frozenset((RunShard, StopShard, ReadBlob))
 """The types of the effects that never wait for a commit."""
 
 
-def split_commit(effects: list[E]) -> tuple[list[Row], list[E]]:
+def split_commit[E](effects: list[E]) -> tuple[list[Row], list[E]]:
     """Split the effects of one event into the rows to commit and the effects to perform afterwards.
 
     All rows of an event go into a single commit. If its later rows were committed separately, the
@@ -33,7 +32,7 @@ def split_commit(effects: list[E]) -> tuple[list[Row], list[E]]:
     return rows, [effect for effect in effects if not isinstance(effect, Persist)]
 
 
-def worker_orders_first(effects: list[E]) -> list[E]:
+def worker_orders_first[E](effects: list[E]) -> list[E]:
     """Return the effects with those that need not wait for a commit moved to the front.
 
     `RunShard` and `StopShard` move so that workers get their orders in sequence. Otherwise the

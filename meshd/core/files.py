@@ -119,5 +119,5 @@ def parse_listing(data: bytes) -> tuple[OutputFile, ...] | None:
         lines = (line.split("\t") for line in data.decode().split("\n")[1:-1])
         rows = [(name, cid, int(size)) for name, size, cid in lines]
         return msgspec.convert(rows, tuple[OutputFile, ...])
-    except (ValueError, msgspec.ValidationError):
+    except ValueError, msgspec.ValidationError:
         return None

@@ -8,13 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
 from protocols.bounds import Count, Nanoseconds
-
-Value = TypeVar("Value")
 
 decode_count: Callable[[bytes], int] = msgspec.json.Decoder(Count).decode
 decode_time: Callable[[bytes], int] = msgspec.json.Decoder(Nanoseconds).decode
@@ -36,7 +34,7 @@ class RowPolicy(Enum):
 
 
 @dataclass(frozen=True)
-class RowKind(Generic[Value]):
+class RowKind[Value]:
     """A kind of stored row: its keys, its encoding, and what a declared restore does with it."""
 
     prefix: str
@@ -72,6 +70,6 @@ def prefix_of(key: str) -> str:
     return table + slash
 
 
-def packed(kind: type[Value]) -> Callable[[bytes], Value]:
+def packed[Value](kind: type[Value]) -> Callable[[bytes], Value]:
     """Return the function that decodes a value of some type from MessagePack."""
     return msgspec.msgpack.Decoder(kind).decode

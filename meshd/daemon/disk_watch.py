@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
@@ -15,8 +14,6 @@ from meshd.core import Event, Note
 from meshd.core.disk_monitor import LOOK_NS, PROBE_NS, STALLED, DiskMonitor
 from meshd.core.ports import StoreBlocked
 from protocols.types import SECOND, Instant
-
-T = TypeVar("T")
 
 _CAUSES = {code: f"{words.symptom}; {words.remedy}" for code, words in DISK_FAULTS.items()}
 """The message for each sickness that no failed commit has described."""
@@ -78,7 +75,7 @@ class DiskWatch:
         self._monitor.on_refused(error.code, _now())
         self._review()
 
-    async def unless_stalled(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def unless_stalled[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Return the result of some work on the disk, unless the disk hangs before that.
 
         A thread that waits for a disk cannot be interrupted. The work therefore runs in a task of

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cached_property
-from typing import TypeVar
 
 import trio
 
@@ -12,8 +11,6 @@ from meshd.core import FindPath, PathFound
 from meshd.orbits.lattice import PathFinder
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.path_cache import search_path
-
-T = TypeVar("T")
 
 
 class LatticeSearches:
@@ -30,7 +27,7 @@ class LatticeSearches:
     def _finder(self) -> PathFinder:
         return PathFinder(self.spec.lattice)
 
-    async def run(self, work: Callable[[PathFinder], T]) -> T:
+    async def run[T](self, work: Callable[[PathFinder], T]) -> T:
         """Call `work` in a thread once no other search is running, and return its result."""
         async with self._lock:
             return await trio.to_thread.run_sync(work, self._finder)

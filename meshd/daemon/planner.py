@@ -364,7 +364,7 @@ class ContactPlanner:
 
     async def ahead(
         self, source: PlanSource | None, clock: ClockPort
-    ) -> AsyncGenerator[ContactPlan, None]:
+    ) -> AsyncGenerator[ContactPlan]:
         """Yield contact plans indefinitely, each halfway through the previous one's window.
 
         If new elements take effect within a window, an updated plan for the same window is yielded

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
-from typing import TypeAlias, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -72,9 +71,8 @@ ZONE_PATIENCE_S = 3.0
 ZONE_POLL_S = 0.25
 """Interval at which the arrival of zone summaries is checked."""
 
-T = TypeVar("T")
 
-Work: TypeAlias = Callable[[Predictor, Pair], T]
+type Work[T] = Callable[[Predictor, Pair], T]
 """A function that computes an answer about two sites from a predictor."""
 
 
@@ -106,7 +104,7 @@ class Predictions(ABC):
         """Answer a route query, with the router's own route if that is all that it asks for."""
 
     @abstractmethod
-    async def consult(self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
+    async def consult[T](self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
         """Call `work` in a thread, with a predictor for `window` and the sites of `ends`.
 
         `ends` names two nodes or sites. The predictor avoids planned outages, and the nodes and
@@ -275,7 +273,7 @@ class PlanPredictions(Predictions):
         transfer = await transfer_along(links, size_bytes, at, self._names.name_of, planned)
         return {**answer, "transfer": transfer}
 
-    async def consult(self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
+    async def consult[T](self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
         """Consult a contact plan. Failures are avoided only if both ends are running members.
 
         Raises:
@@ -494,7 +492,7 @@ class LatticePredictions(Predictions):
                 return None
         return source, target
 
-    async def consult(self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
+    async def consult[T](self, window: Span, ends: tuple[str, str], work: Work[T]) -> T:
         sites = self._site_of(ends[0]), self._site_of(ends[1])
         failed = self._failed()
         avoided = [*failed.sites, *self._drained_relays(sites)]

@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -17,14 +16,12 @@ from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.workers.child.passing_errors import PASSING_ERRORS
 from protocols.errors import MALFORMED
 
-Saved = TypeVar("Saved")
-
 READ_DELAYS_S = (0.1, 1.0, 4.0)
 """Delays before the retries of a read that has met a passing error at the start of a daemon."""
 
 
 @dataclass(frozen=True)
-class SavedFile(Generic[Saved]):
+class SavedFile[Saved]:
     """A value of one type that a daemon keeps across restarts, as JSON in a file of its own."""
 
     path: Path

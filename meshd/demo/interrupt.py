@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Awaitable, Callable
-from typing import TypeVar, TypeVarTuple
 
 import trio
 
-Result = TypeVar("Result")
-Arguments = TypeVarTuple("Arguments")
 
-
-def run_interruptibly(
+def run_interruptibly[*Arguments, Result](
     main: Callable[[*Arguments], Awaitable[Result]], *arguments: *Arguments
 ) -> Result:
     """Run an async function like `trio.run`, but cancel it on SIGINT. A second SIGINT kills.

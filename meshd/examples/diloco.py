@@ -104,7 +104,7 @@ class TrainingState:
         gradient = np.mean([changes[index] for index in sorted(changes)], axis=0)
         momentum = OUTER_MOMENTUM * self.momentum + gradient
         weights = self.weights - OUTER_RATE * (gradient + OUTER_MOMENTUM * momentum)
-        return TrainingState(self.rounds + 1, weights, momentum)
+        return TrainingState(self.rounds + 1, np.asarray(weights, np.float32), momentum)
 
 
 @dataclass(frozen=True)

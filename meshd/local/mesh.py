@@ -223,7 +223,7 @@ def creating(folder: Path) -> Iterator[LocalMesh]:
     with _exclusive(folder):
         try:
             yield LocalMesh.from_folder(folder)
-        except (KeyboardInterrupt, MeshError):
+        except KeyboardInterrupt, MeshError:
             if is_new:
                 _remove(folder)
             raise

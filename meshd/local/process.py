@@ -43,7 +43,7 @@ class LocalDaemon:
         """Return the id of the daemon's process, or None if it has stopped."""
         try:
             pid = int((self.home / "lock").read_bytes())
-        except (OSError, ValueError):  # No daemon has ever locked this home.
+        except OSError, ValueError:  # No daemon has ever locked this home.
             return None
         # Without the lock, the id is stale and may belong to an unrelated process by now.
         return pid if is_running(pid) and is_locked(self.home) else None

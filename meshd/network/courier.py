@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import PayloadOffered, ReadBlob
@@ -15,8 +13,6 @@ from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
-Message = TypeVar("Message")
-
 TRANSIT_NS = 30 * SECOND
 """Time that software and queues may add to the predicted path of a message."""
 
@@ -24,7 +20,7 @@ LINGER_NS = PASS_TOLERANCE_NS
 """Time for which a message outlives its timeout, as its pass may be late or busy with blobs."""
 
 
-class Courier(Generic[Message]):
+class Courier[Message]:
     """Builds the packets that one machine sends to a port. They wait in custody for a contact.
 
     Args:

@@ -13,17 +13,15 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from meshd.base.timers import Timers
 from meshd.base.waits import Backoff
 from meshd.cluster.tolerances import PROMPT, TRANSFER
 from meshd.core import Effect, Event, LinkReady, RoutesChanged, StatementAccepted
-from meshd.network.courier import Courier, Message
+from meshd.network.courier import Courier
 from protocols.record import Presence
 from protocols.types import MINUTE, SECOND, Instant, NodeId
-
-Key = TypeVar("Key", bound=Hashable)
 
 RETURN_TOPICS = frozenset((LinkReady, Presence, RoutesChanged))
 """The types of the events and statements that can show that a node has returned."""
@@ -50,7 +48,7 @@ class _Request:
     """The nodes whose return brings the next try forward."""
 
 
-class RetryQueue(Generic[Key, Message]):
+class RetryQueue[Key: Hashable, Message]:
     """Decides when each of its owner's requests is sent, and how long its packets live.
 
     The owner gets the queue from its node's `RetryQueues`, and bounds the keys.
@@ -250,7 +248,7 @@ class RetryQueues:
     def __init__(self) -> None:
         self._queues: list[RetryQueue[Any, Any]] = []
 
-    def new(self, courier: Courier[Message], backoff: Backoff) -> RetryQueue[Any, Message]:
+    def new[Message](self, courier: Courier[Message], backoff: Backoff) -> RetryQueue[Any, Message]:
         self._queues.append(RetryQueue(courier, backoff))
         return self._queues[-1]
 

@@ -346,10 +346,8 @@ def _counts(fleet: Fleet, region: RegionSpec, at: Instant, share: float) -> Floa
     sites = _spread(np.arange(count), round(count * share))
     snapshot = FleetPositions(fleet.sky.states(at)[0][sites], at)
     inside = snapshot.inside(region)
-    return (
-        np.array([inside.size, fleet.slots[sites[inside]].sum(), snapshot.sunlit[inside].sum()])
-        / share
-    )
+    counts = [inside.size, fleet.slots[sites[inside]].sum(), snapshot.sunlit[inside].sum()]
+    return np.array(counts, np.float64) / share
 
 
 def _period(begin: Instant, finish: Instant, counts: FloatArray) -> ForecastPeriod:

@@ -5,7 +5,7 @@ The graph is cached in the plan, so it is built once for all nodes that share th
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -19,8 +19,6 @@ from meshd.orbits.kernels.graph import (
 )
 from meshd.orbits.kernels.light_time import TrajectoryKnots, cubics_from
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Instant
-
-T = TypeVar("T")
 
 STEPS_MAX = 4
 """Number of trajectory steps whose cubic coefficients are cached per plan, and of its excerpts.
@@ -146,7 +144,7 @@ def graph_between(graph: ContactMultigraph, start: Instant, end: Instant) -> Con
     return graph._replace(first=first, **{name: getattr(graph, name)[arcs] for name in columns})
 
 
-def _remember(cache: dict[int, T], key: int, value: T) -> None:
+def _remember[T](cache: dict[int, T], key: int, value: T) -> None:
     """Add an entry to a cache of `STEPS_MAX` entries, in place of the one that was added first."""
     for old in list(cache)[: 1 - STEPS_MAX]:
         cache.pop(old, None)  # another thread may have removed it

@@ -311,8 +311,10 @@ class LatticeRouter(Router):
         ends = self._me, packet.destination
         records = self._keys.presence()
         presence = (each for each in records if len(each.statement) <= CARRIED_PRESENCE_BYTES_MAX)
+        fields = msgspec.structs.asdict(packet)
+        fields["hop_limit"] = ROUTED_HOP_LIMIT_MAX
         return RoutedPacket(
-            **msgspec.structs.asdict(packet) | {"hop_limit": ROUTED_HOP_LIMIT_MAX},
+            **fields,
             route=(self._address,),
             target=self.address_of(packet.destination),
             presence=next(presence, None),

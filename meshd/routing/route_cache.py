@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import numpy as np
 
@@ -35,9 +35,6 @@ RouteStart: TypeAlias = tuple[ArrivalHop | None, Instant | None]
 
 Only this is kept of a search for one destination, whose tree takes 28 bytes for every site.
 """
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 
 class RouteCache:
@@ -102,7 +99,7 @@ class RouteCache:
         return _cached(self._delays, root, count, TREES_MAX)
 
 
-def _cached(cache: dict[K, V], key: K, make: Callable[[], V], count_max: int) -> V:
+def _cached[K: Hashable, V](cache: dict[K, V], key: K, make: Callable[[], V], count_max: int) -> V:
     value = cache.get(key)
     if value is None:
         value = cache[key] = make()

@@ -127,7 +127,7 @@ def _check_hooks(function: UserFunction, kind: type, hooks: dict[str, Callable[.
         try:
             signature_of(hook).bind(*HOOKS[name])
             is_plain = not (inspect.iscoroutinefunction(hook) or inspect.isgeneratorfunction(hook))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             is_plain = False
         if not is_plain:
             form = f"def {name}(self, {', '.join(HOOKS[name])})"

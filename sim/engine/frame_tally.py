@@ -56,7 +56,7 @@ def kind_of(frame: bytes, priority: int) -> FrameKind:
         tag = _decode_head(frame).tag
         if tag in _PACKET_TAGS and _decode_packet_head(frame).port in _DATA_PORTS:
             return "data"
-    except (msgspec.DecodeError, UnicodeDecodeError):  # A faulty node may send anything.
+    except msgspec.DecodeError, UnicodeDecodeError:  # A faulty node may send anything.
         return "signalling"
     return _KINDS.get(tag, "signalling")
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf, log
-from typing import Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -50,8 +50,6 @@ _SAMPLE_MIN = 2.0**-53
 
 ImpairmentTarget: TypeAlias = int | frozenset[int]
 """The subject of an impairment: an end with all its links, or the two ends of a single link."""
-
-_Fault = TypeVar("_Fault")
 
 
 class Medium:
@@ -244,9 +242,9 @@ class Medium:
         return max(1, int(log(max(sample, _SAMPLE_MIN), self._loss))) if self._resends else 1
 
 
-def impairment_between(
-    faults: Mapping[ImpairmentTarget, _Fault], sender: int, receiver: int
-) -> _Fault | None:
+def impairment_between[Fault](
+    faults: Mapping[ImpairmentTarget, Fault], sender: int, receiver: int
+) -> Fault | None:
     """Return the impairment of a frame: its link's, else its sender's, else its receiver's."""
     return faults.get(frozenset((sender, receiver))) or faults.get(sender) or faults.get(receiver)
 

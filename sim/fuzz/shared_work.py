@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from random import Random
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -13,8 +12,6 @@ from sim.scenario.schema import Scenario
 
 CONFINED_SHARE = 1 / 2
 """Probability that a job which needs no other operator keeps the default placement."""
-
-_Action = TypeVar("_Action", bound=Action)
 
 
 def with_shared_work(rng: Random, scenario: Scenario) -> Scenario:
@@ -36,6 +33,6 @@ def _needs_only_its_home(job: Submit) -> bool:
     return job.verify == "none" and not (job.on or job.id or job.publish or job.memory_mb)
 
 
-def _shared(action: _Action) -> _Action:
+def _shared[T: Action](action: T) -> T:
     is_placed = isinstance(action, Submit | Serve | ServeModel)
     return replace(action, operator=ANY_OPERATOR) if is_placed else action

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import UNSET
@@ -27,9 +27,6 @@ FLOWS = ("packets", "letters")
 """The list fields of a scenario whose items have a `count` that the shrinker tries to halve."""
 TRIES_MAX = 2_000
 """Maximum number of candidate scenarios that one shrinking session runs."""
-
-T = TypeVar("T")
-F = TypeVar("F", PacketFlow, LetterFlow)
 
 
 @dataclass(slots=True)
@@ -155,7 +152,7 @@ class Shrinker:
         any(self._keep(smaller, "shorter") for smaller in _shorter_ones(self.scenario))
 
 
-def remove_ranges(items: Sequence[T], accept: Callable[[Sequence[T]], bool]) -> None:
+def remove_ranges[T](items: Sequence[T], accept: Callable[[Sequence[T]], bool]) -> None:
     """Try to remove ranges of items: all, then halves, and so on down to single ones.
 
     `accept` is called with the remaining items, and returns whether the search goes on from them.
@@ -229,7 +226,7 @@ def _without_rates(scenario: Scenario, pairs: list[tuple[str, str]]) -> Scenario
     return _with(scenario, **links)
 
 
-def _flows_without(flows: tuple[F, ...], name: str) -> tuple[F, ...]:
+def _flows_without[F: (PacketFlow, LetterFlow)](flows: tuple[F, ...], name: str) -> tuple[F, ...]:
     left = []
     for flow in flows:
         pairs = tuple(pair for pair in flow.pairs if name not in pair)

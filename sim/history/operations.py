@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable
 from dataclasses import dataclass, replace
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from protocols.types import Instant
 from sim.history.entries import EntryType, History, InjectFault
-
-V = TypeVar("V", covariant=True)
-K = TypeVar("K", bound=Hashable)
 
 NODE_LOSSES = ("destroy", "revoke")
 """The kinds of fault after which a node never takes part again."""
@@ -24,7 +21,7 @@ DISK_LOSSES = (*NODE_LOSSES, "wipe", "rollback", "restore-backup")
 
 
 @dataclass(frozen=True, slots=True)
-class Operation(Generic[V]):
+class Operation[V]:
     """A request with its outcome. `begin` and `end` are the positions of its entries."""
 
     op: int
@@ -85,11 +82,11 @@ class Operations:
             paired[entry.op] = replace(operation, invoked_at=first.invoked_at, begin=first.begin)
         return cls(grouped(paired.values(), type))
 
-    def all(self, function: type[V]) -> list[Operation[V]]:
+    def all[V](self, function: type[V]) -> list[Operation[V]]:
         """Return the operations of one function, whatever their outcome."""
         return self._by_function.get(function, [])
 
-    def ok(self, function: type[V]) -> list[Operation[V]]:
+    def ok[V](self, function: type[V]) -> list[Operation[V]]:
         """Return the successful operations of one function."""
         return [operation for operation in self.all(function) if operation.is_ok]
 
@@ -110,7 +107,7 @@ class Operations:
         return self.struck(DISK_LOSSES, after, before) | self.struck(NODE_LOSSES, before=before)
 
 
-def grouped(
+def grouped[V, K: Hashable](
     operations: Iterable[Operation[V]], key: Callable[[V], K]
 ) -> dict[K, list[Operation[V]]]:
     """Group operations by a function of their values. A missing key gives an empty list."""

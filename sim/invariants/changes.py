@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import compress, filterfalse, takewhile
 from operator import attrgetter, ne
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from meshd.core import Effect, Persist, ReportJob
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -21,9 +21,6 @@ from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.jobs.states import JOB_ROW, SHARD_ROW, Phase
 from protocols.types import JobId
 
-Key = TypeVar("Key")
-Entry = TypeVar("Entry")
-
 SMALL_TABLE = 32
 """Number of entries up to which a table is compared as a whole, which is then the quicker way."""
 
@@ -31,7 +28,7 @@ ENDED_PER_EVENT = 4
 """Number of ended jobs, and of their replicas, that are reread in turn after each event."""
 
 
-def key_changes(table: dict[Key, Any], known: dict[Key, Any]) -> tuple[list[Key], list[Key]]:
+def key_changes[Key](table: dict[Key, Any], known: dict[Key, Any]) -> tuple[list[Key], list[Key]]:
     """Return the keys that have been added to a table, oldest first, and those that were removed.
 
     A dictionary keeps its keys in the order of insertion, so the new ones are at its end. Its
@@ -51,7 +48,7 @@ def key_changes(table: dict[Key, Any], known: dict[Key, Any]) -> tuple[list[Key]
     return [*filterfalse(known.__contains__, table)], [*filterfalse(table.__contains__, known)]
 
 
-def _missing_keys(table: dict[Key, Any], known: dict[Key, Any], count: int) -> list[Key]:
+def _missing_keys[Key](table: dict[Key, Any], known: dict[Key, Any], count: int) -> list[Key]:
     found: dict[Key, None] = {}
     for oldest, newest in zip(known, reversed(known), strict=True):
         if len(found) >= count:
@@ -63,7 +60,7 @@ def _missing_keys(table: dict[Key, Any], known: dict[Key, Any], count: int) -> l
     return list(found)
 
 
-class JobTable(Generic[Entry]):
+class JobTable[Entry]:
     """Selects the entries of a table by job id that an event may have changed.
 
     Until an entry has been seen as ended, it is compared with a snapshot after every event, and is

@@ -82,7 +82,7 @@ class Durations:
         longer = len(self) - passed - np.arange(1, len(self.unfinished) + 1)
         weights = np.concatenate(([1.0], np.cumprod(1 + 1 / np.maximum(longer, 1))))
         younger = np.searchsorted(self.unfinished, self.finished, side="left")
-        return np.cumsum(weights[younger]) / max(1, len(self))
+        return np.asarray(np.cumsum(weights[younger]) / max(1, len(self)))
 
     def percentile(self, percent: float) -> Percentile:
         """Return the time within which `percent` of all items finish; NaN if there are no items."""

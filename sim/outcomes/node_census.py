@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 import numpy as np
 
@@ -17,9 +16,6 @@ from protocols.types import Instant, NodeId
 from sim.engine.host import Host
 from sim.engine.simulator import Simulator
 from sim.outcomes.samples import Census, Pair, charge_and_temperature
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class NodeCensus:
@@ -80,7 +76,7 @@ class NodeCensus:
             if isinstance(runner.supply, SolarSupply):
                 self._supplies[index] = runner.supply
 
-    def _by_name(self, table: dict[int, V]) -> dict[str, V]:
+    def _by_name[V](self, table: dict[int, V]) -> dict[str, V]:
         """Return a table keyed by node name, in the order of the hosts."""
         return {self._hosts[index].name: table[index] for index in sorted(table)}
 
@@ -91,7 +87,7 @@ class NodeCensus:
         return self._knowledge.update(changed)
 
 
-def _keep(table: dict[K, V], key: K, value: V | None) -> None:
+def _keep[K, V](table: dict[K, V], key: K, value: V | None) -> None:
     """Store a value in a table, or remove its key if the value is None or 0."""
     if value:
         table[key] = value

@@ -59,7 +59,8 @@ def contacts_html(outcome: Outcome, metrics: Mapping[str, float]) -> str:
     if not pairs:
         return ""
     totals = [sum(column) for column in zip(*map(_figures, outcome.contacts), strict=True)]
-    rows = [("all pairs", *totals), *((_name(pair), *_figures(pair)) for pair in pairs)]
+    rows: list[tuple[str | float, ...]] = [("all pairs", *totals)]
+    rows += [(_name(pair), *_figures(pair)) for pair in pairs]
     text = f"{note} All contacts are in contacts.csv."
     if not isnan(rerun := metrics.get("shards_rerun", nan)):
         text += f" Repeated work: {format_number(rerun)} runs of shards that had run before."

@@ -13,13 +13,13 @@ import struct
 import tempfile
 import zlib
 from collections.abc import Iterator
+from compression import zstd
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 import protocols
-from meshd.base.zstd import zstd
 from protocols.errors import InputError, ProtocolError
 from protocols.types import HOUR, SECOND, Instant
 from sim.engine.trace import ENTRY_FORMAT, NAME_ENTRY, SUMMARY
@@ -174,5 +174,5 @@ def _body_text(entry: TraceEntry) -> str:
             return f"link {entry.number}: {len(entry.body)} bytes, {error.code}"
     try:
         return str(msgspec.msgpack.decode(entry.body))[:BODY_CHARS_MAX] if entry.body else ""
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return entry.body.decode("ascii", "replace")[:BODY_CHARS_MAX]  # the body is a hash

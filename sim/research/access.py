@@ -151,8 +151,9 @@ def slots_of(study: Study, fleet: Fleet, model: AccessModel) -> Iterator[SlotSta
         links = current, gateway, elevation_deg * known, rtt_ms, share * known
         yield SlotState(begin, finish, now, *links, network, feeder, handovers)
         longer_ms = (sight(then, finish_km, current)[1] - range_km) / LIGHT_KM_MS
-        for column, values in zip(last, (current, one_way_ms + longer_ms, finish), strict=True):
-            np.copyto(column, values, where=served)
+        np.copyto(last.satellite, current, where=served)
+        np.copyto(last.one_way_ms, one_way_ms + longer_ms, where=served)
+        np.copyto(last.until, finish, where=served)
         now = then
         begin_km = finish_km
 

@@ -168,4 +168,4 @@ def _round_trips(answer: _Answer, study: Study, at: Instant) -> FloatArray:
     lengths = [
         sum(light_ns(a, b, at) for a, b in pairwise(path)) or np.nan for path in answer.paths
     ]
-    return 2 * np.array(lengths) / MILLISECOND
+    return 2 * np.array(lengths, np.float64) / MILLISECOND

@@ -15,7 +15,7 @@ from decimal import Decimal
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -96,8 +96,6 @@ _SERIES = "SERIES|DISH|SITE|PRB_ID|TARGET|HOST|SERVER|DST|DST_ADDR|DESTINATION"
 _LOST = re.compile(r"\*|lost|loss|dropped|inf|(request )?timed? ?out\.?", re.IGNORECASE)
 """Pattern for the words that tools write in place of the RTT of a lost packet."""
 
-T = TypeVar("T")
-
 
 def table_probes(text: str, columns: str | None, notes: Notes) -> tuple[str, list[Probe]] | None:
     """Parse a table, and return its format's name and its probes, or None if it is not a table.
@@ -133,7 +131,7 @@ def table_probes(text: str, columns: str | None, notes: Notes) -> tuple[str, lis
     return "LENS" if is_lens else "table", probes
 
 
-def _parsed(rows: Iterable[TableRow], parse: Callable[[TableRow], T], notes: Notes) -> list[T]:
+def _parsed[T](rows: Iterable[TableRow], parse: Callable[[TableRow], T], notes: Notes) -> list[T]:
     """Return the result of `parse` for each row, but for a few rows without a reading."""
     skipped = SkippedRows()
     results = []
@@ -145,7 +143,7 @@ def _parsed(rows: Iterable[TableRow], parse: Callable[[TableRow], T], notes: Not
     return results
 
 
-def _timed(
+def _timed[T](
     rows: Iterator[TableRow],
     pattern: str,
     parse: Callable[[Mapping[str, str], TimeColumns], T],

@@ -96,7 +96,7 @@ def _nodes_of(path: Path) -> list[ast.AST]:
     """Return all nodes of a file's syntax tree, or none if loading the file will fail anyway."""
     try:
         return list(ast.walk(ast.parse(read_user_text(path))))
-    except (MeshError, SyntaxError, ValueError):
+    except MeshError, SyntaxError, ValueError:
         return []
 
 

@@ -71,7 +71,7 @@ def _imported_names(source: bytes, script: Path) -> Iterator[str]:
     """Yield the top-level name of every module that a source may import."""
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError):  # Importing the file reports this.
+    except SyntaxError, ValueError:  # Importing the file reports this.
         return
     for node in ast.walk(tree):
         match node:

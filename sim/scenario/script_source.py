@@ -65,7 +65,7 @@ def script_use(path: Path) -> ScriptUse:
     try:
         script = _Source(path, "", ast.parse(read_user_text(path)))
         modules = dict(_parse_module(path.parent, *each) for each in own_modules(path).items())
-    except (MeshError, SyntaxError, ValueError):
+    except MeshError, SyntaxError, ValueError:
         return ScriptUse(is_complete=False)
     reader = _Reader(modules)
     found = reader.function_called(script, "experiment")

@@ -60,9 +60,9 @@ def from_numpy(value: Any) -> Any:
     plain = rounded.item()
     if isinstance(plain, datetime):
         return plain.replace(tzinfo=UTC)
-    unit, _ = np.datetime_data(array.dtype)
+    unit, _ = np.datetime_data(array.dtype.str)
     if isinstance(plain, timedelta) and unit not in ("generic", "Y", "M"):
-        return plain if rounded == array else float(array / np.timedelta64(1, "s"))
+        return plain if rounded == array else float(np.divide(array, np.timedelta64(1, "s")))
     raise ScenarioError(f"not a time: {value!r}; give a value in a fixed unit, such as 's' or 'D'")
 
 
@@ -87,7 +87,7 @@ def span_ns(span: RunTime) -> Duration:
         raise ScenarioError(f"not a duration: {length} is an instant; {advice}")
     try:
         return round(length * SECOND if type(length) is int else float(length) * SECOND)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise ScenarioError(f"not a duration: {reprlib.repr(length)}; {advice}") from None
 
 

@@ -14,7 +14,7 @@ from functools import lru_cache
 from graphlib import CycleError, TopologicalSorter
 from math import ceil
 from pathlib import Path
-from typing import Annotated, TypeAlias, TypeVar
+from typing import Annotated, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -140,9 +140,6 @@ class _Instance(msgspec.Struct, rename="camel"):
     schema_version: str | float = "unknown"
 
 
-_Entry = TypeVar("_Entry", _FileEntry, _TaskEntry, _Measurement)
-
-
 def _decode(text: str) -> tuple[_Specification, _Execution]:
     try:
         instance = msgspec.json.decode(text, type=_Instance)
@@ -186,8 +183,10 @@ def _tasks_of(specification: _Specification, execution: _Execution) -> Workflow:
     return tuple(tasks)
 
 
-def _by_id(entries: Iterable[_Entry], where: str) -> dict[str, _Entry]:
-    found: dict[str, _Entry] = {}
+def _by_id[Entry: (_FileEntry, _TaskEntry, _Measurement)](
+    entries: Iterable[Entry], where: str
+) -> dict[str, Entry]:
+    found: dict[str, Entry] = {}
     for entry in entries:
         if found.setdefault(entry.id, entry) != entry:
             raise ValueError(f"{where} has two different entries with the id {entry.id!r}")

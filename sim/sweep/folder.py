@@ -86,7 +86,7 @@ def read_plan(folder: Path) -> SweepPlan:
     """
     try:
         return msgspec.json.decode((folder / PLAN).read_bytes(), type=SweepPlan)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         message = f"{folder} holds no sweep; `meshsim sweep` makes them"
         raise InputError("no-sweep", message) from None
 

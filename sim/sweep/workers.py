@@ -72,7 +72,7 @@ class TrialEnd(NamedTuple):
 class Workers(Protocol):
     """The interface of a backend that executes trials, such as local processes or Dask."""
 
-    def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd, None, None]:
+    def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd]:
         """Execute the trials, save their runs in `folder`, and yield each trial as it ends.
 
         Closing the generator cancels the remaining trials.
@@ -139,7 +139,7 @@ class LocalWorkers:
     def __init__(self, jobs: int) -> None:
         self._jobs = jobs
 
-    def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd, None, None]:
+    def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd]:
         retries: deque[_Task] = deque()
         yield from _run_tasks(deque(map(_Task, trials)), folder, self._jobs, retries)
         yield from _run_tasks(retries, folder, 1, retries)
@@ -230,7 +230,7 @@ class _Pool:
         for pipe in [pipe for pipe in self.busy if pipe in ready]:
             try:
                 code, message = pipe.recv()
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 code = "worker-died"
                 message = self._reap(pipe)
             yield self.busy.pop(pipe), code, message
@@ -365,7 +365,7 @@ class DaskWorkers:
     def __init__(self, address: str) -> None:
         self._address = address
 
-    def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd, None, None]:
+    def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd]:
         """Execute the trials on the cluster, save their runs locally, and yield each as it ends.
 
         Raises:
@@ -388,7 +388,7 @@ class DaskWorkers:
             for future in distributed.as_completed(list(pending), loop=client.loop):
                 trial = pending.pop(future)  # the future is dropped, and its result freed
                 yield _checked(TrialEnd(trial, *_save(folder, trial, _result_of(future))))
-        except (OSError, CancelledError, distributed.client.ClosedClientError):
+        except OSError, CancelledError, distributed.client.ClosedClientError:
             message = (
                 f"the Dask scheduler at {self._address} is gone; finished runs are in {folder}, "
                 "and the same command continues"

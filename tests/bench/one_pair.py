@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import pairwise
 from statistics import median
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 import rustworkx
@@ -32,8 +32,6 @@ PAIRS = 60
 
 SLACK_KM = 1e-3
 """Difference up to which two costs count as equal, and by which SciPy's limit exceeds the cost."""
-
-T = TypeVar("T")
 
 
 class Pair(NamedTuple):
@@ -83,7 +81,7 @@ def show(console: Console, constellation: str = "spacex-odc") -> None:
     console.print(table)
 
 
-def _timed(work: Callable[[], T]) -> tuple[T, float]:
+def _timed[T](work: Callable[[], T]) -> tuple[T, float]:
     """Return the result of `work`, and its CPU time in seconds."""
     began = time.thread_time()
     result = work()

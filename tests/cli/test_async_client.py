@@ -55,4 +55,4 @@ def test_infer_has_the_arguments_and_defaults_of_the_blocking_client() -> None:
 def test_help_shows_every_argument() -> None:
     text = pydoc.plain(pydoc.render_doc(AsyncMesh.send))
     assert "async send(" in text
-    assert "lifetime_s: 'float' = 604800.0" in text
+    assert "lifetime_s: float = 604800.0" in text

@@ -88,7 +88,6 @@ def test_a_key_that_others_may_read_is_not_used(acme: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.tokens
 def test_capabilities_are_granted_and_narrowed(acme: Path) -> None:
     run = meshd("operator", "grant", "--operator", str(acme), "--lifetime", "2h", "--json")
     wide = run.json["capability"]

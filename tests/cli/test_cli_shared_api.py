@@ -45,7 +45,6 @@ def shared(tmp_path_factory: pytest.TempPathFactory, acme: Path) -> Iterator[str
     assert meshd("down", home=home).code == 0
 
 
-@pytest.mark.tokens
 def test_a_read_capability_reads_and_changes_nothing(shared: str, acme: Path) -> None:
     reader = {"MESHD_DAEMON": shared, "MESHD_CAPABILITY": admit(acme, "read")}
     assert meshd("status", "--json", **reader).json["name"] == "erin"
@@ -53,7 +52,6 @@ def test_a_read_capability_reads_and_changes_nothing(shared: str, acme: Path) ->
     assert_refused(meshd("letter", "send", "erin", "x", **reader), 1, "capability-refused")
 
 
-@pytest.mark.tokens
 def test_a_manage_capability_reads_and_changes(shared: str, acme: Path) -> None:
     manager = {"MESHD_DAEMON": shared, "MESHD_CAPABILITY": admit(acme, "manage")}
     assert meshd("status", **manager).code == 0
@@ -61,7 +59,6 @@ def test_a_manage_capability_reads_and_changes(shared: str, acme: Path) -> None:
     assert meshd("letter", "recv", "--port", "p", "--count", "1", **manager).out.endswith("hello\n")
 
 
-@pytest.mark.tokens
 def test_other_clients_are_refused(shared: str, acme: Path, tmp_path: Path) -> None:
     assert_refused(meshd("status", MESHD_DAEMON=shared), 1, "no-capability")
     assert meshd("operator", "init", str(tmp_path / "rival")).code == 0
@@ -84,7 +81,6 @@ def test_an_api_that_cannot_be_shared_is_refused(acme: Path, tmp_path: Path) -> 
     assert_refused(absent, 3, "no-daemon")
 
 
-@pytest.mark.tokens
 def test_an_infer_capability_allows_the_routes_of_openai_alone(shared: str, acme: Path) -> None:
     def status(right: str, method: str, path: str, **headers: str) -> int:
         with closing(HTTPConnection(shared)) as connection:

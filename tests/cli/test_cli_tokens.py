@@ -14,7 +14,7 @@ from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.mixed_mesh import MixedMesh
 
-pytestmark = [pytest.mark.long, pytest.mark.tokens]
+pytestmark = pytest.mark.long
 
 NODE = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB"
 """A valid node id that belongs to none of the test daemons."""

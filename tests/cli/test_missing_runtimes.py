@@ -68,20 +68,3 @@ def test_a_node_offers_only_the_installed_runtimes(package, kind, other, tmp_pat
         assert len(Mesh(home).run(jobs[other])) == 1
     finally:
         meshd("down", home=home)
-
-
-def test_doctor_names_the_package_that_the_daemon_lacks(tmp_path: Path) -> None:
-    python = python_without("biscuit_auth", tmp_path / "environment")
-    home = tmp_path / "home"
-
-    def run(*words: str) -> str:
-        line = [python, "-m", "meshd.cli", *words, "--home", home]
-        return subprocess.check_output(line, text=True, timeout=HUNG_S)
-
-    warning = "lacks biscuit-python, so tokens cannot be issued or checked"
-    assert warning in run("doctor")
-    run("up", "--detach")
-    try:
-        assert warning in meshd("doctor", home=home).out
-    finally:
-        meshd("down", home=home)

@@ -36,8 +36,6 @@ from tests.daemon.client_streams import ask_with_token as ask
 from tests.daemon.conftest import DaemonGroup
 from tests.host.adapters.client_harness import chunks
 
-pytestmark = pytest.mark.tokens
-
 
 async def put(daemon: Daemon, data: bytes) -> Cid:
     answer = await ask(daemon, *chunks(data))
@@ -98,21 +96,14 @@ async def test_a_daemon_that_accepts_no_jobs_accepts_no_blobs(group: DaemonGroup
     assert daemon.blobs.cids() == (cid,)
 
 
-@pytest.mark.parametrize("lacks_library", [False, True])
-async def test_a_client_without_a_token_gets_nothing_and_is_told_why(
-    group: DaemonGroup, monkeypatch: pytest.MonkeyPatch, lacks_library: bool
-) -> None:
-    if lacks_library:
-        monkeypatch.setattr(
-            "meshd.daemon.access.guard.missing_packages", lambda: ["biscuit-python"]
-        )
+async def test_a_client_without_a_token_gets_nothing_and_is_told_why(group: DaemonGroup) -> None:
     daemon = await group.up("a")
     cid = daemon.blobs.put(b"here")
     spec = JobSpec("", "onnx", (ShardSpec(cid),), model=cid)
     for messages in ([Submit("", spec)], chunks(b"more"), [Get(cid, 0, 4)]):
         refusal = await client_streams.ask(daemon, *messages)
         assert refusal.code == "no-capability"
-        assert ("biscuit-python" if lacks_library else "meshd operator grant") in refusal.message
+        assert "meshd operator grant" in refusal.message
 
 
 ABSENT = cid_of(b"not put")

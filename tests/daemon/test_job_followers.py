@@ -40,7 +40,6 @@ async def submit(daemon: Daemon, *command: str, shards: int = 1) -> str:
     return (await daemon.api.jobs.submit(SubmitJobRequest(spec))).job
 
 
-@pytest.mark.tokens
 async def test_narrowed_capabilities_are_one_user(fast_group: DaemonGroup) -> None:
     acme = operator(fast_group, "acme")
     a = await member(fast_group, "a", acme, allow_command=True)

@@ -287,7 +287,6 @@ async def test_an_address_that_never_answered_can_be_removed_by_its_node_id(
 # --- clients -----------------------------------------------------------------------------------
 
 
-@pytest.mark.tokens
 async def test_clients_need_a_capability_where_there_are_operators(fast_group: DaemonGroup) -> None:
     acme = operator(fast_group, "acme")
     rival = operator(fast_group, "rival")

@@ -43,7 +43,6 @@ async def test_a_file_that_cannot_be_kept_is_refused(group: DaemonGroup, monkeyp
         await run_sync(Client(a.home).put_blob, b"the only copy")
 
 
-@pytest.mark.tokens
 async def test_only_a_user_who_can_release_an_upload_has_it_kept(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     kept = []

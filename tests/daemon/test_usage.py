@@ -85,7 +85,6 @@ async def test_the_report_survives_a_crash_and_admits_dropped_entries(
     assert float(rows[0]["slot_seconds"]) == two.slot_seconds
 
 
-@pytest.mark.tokens
 async def test_a_client_is_held_to_its_regions_and_entered_with_its_capability(
     fast_group: DaemonGroup,
 ) -> None:

@@ -213,7 +213,6 @@ def test_a_link_holds_the_view_and_a_paused_page_rests(browser: Browser, tmp_pat
 
 
 @pytest.mark.extended
-@pytest.mark.tokens
 def test_a_read_capability_shows_a_daemon_elsewhere(browser: Browser, tmp_path: Path) -> None:
     home, operator = tmp_path / "home", ("--operator", str(tmp_path / "operator"))
     assert meshd("operator", "init", operator[1]).code == 0

@@ -164,10 +164,6 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The request needs a capability (an access token from an operator).",
             "Create one with `meshd operator admit` or `grant`, and set `MESHD_CAPABILITY`.",
         ),
-        "missing-package": (
-            "Tokens and secp256k1 keys need packages that have no wheels for Python 3.14.",
-            "Install meshd with Python 3.11 to 3.13 on the machine that refused.",
-        ),
         "bad-capability": (
             "The capability is malformed, or was not signed by an operator that the daemon trusts.",
             "Ask the operator for a new one.",

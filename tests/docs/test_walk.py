@@ -32,9 +32,6 @@ HASH = re.compile(r"^(fates|trace) +[0-9a-f]{32}$", re.MULTILINE)
 def tiered(page: str):
     """Return a page as a parameter, with the marks of its tier."""
     marks = [] if page in IN_CI else [pytest.mark.extended]
-    typed = (step.typed for block in BLOCKS if block.page == page for step in block.steps)
-    if any(re.search("operator (admit|grant)", line) for line in typed):
-        marks.append(pytest.mark.tokens)
     return pytest.param(page, marks=[*marks, pytest.mark.alone] if page in ALONE else marks)
 
 

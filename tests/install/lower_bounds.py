@@ -55,13 +55,12 @@ SMOKE_TESTS = {
     "tests/sim/drivers/test_standard_library.py": "time-machine",
     "tests/sim/drivers/test_real_waits.py": "sniffio",
     "tests/sim/report/test_sweep.py::test_a_dask_cluster_gives_the_same_table": "distributed",
-    "tests/sim/report/test_trace_file.py::test_the_file_is_what_was_hashed": "backports-zstd",
 }
 """The tests that run, each with the dependencies that it was chosen to exercise."""
 
 REPRODUCTIONS = (
     "tests/experiments/test_released_experiments.py"
-    "::test_a_script_of_a_release_takes_the_same_way[0.6.0-leader-lost]",
+    "::test_a_script_of_a_release_takes_the_same_way[0.10.0-leader-lost]",
     "tests/host/adapters/test_packet_auth.py",
     "tests/released/test_recordings.py"
     "::test_a_recording_opens_whole_and_replays_up_to_the_first_changed_decision",

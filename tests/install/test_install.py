@@ -80,7 +80,7 @@ def test_the_line_for_uv_runs_a_job(
 @pytest.mark.extended
 @pytest.mark.long
 @pytest.mark.parametrize("origin", ["wheel", "git"])
-def test_a_wheel_and_a_git_url_run_the_demo_and_a_tutorial_without_the_checkout(
+def test_a_wheel_and_a_git_url_run_the_demo_and_tutorials_without_the_checkout(
     origin, sources, tmp_path, tmp_path_factory, monkeypatch
 ):
     monkeypatch.setenv("UV_SYSTEM_CERTS", "1")
@@ -104,9 +104,10 @@ def test_a_wheel_and_a_git_url_run_the_demo_and_a_tutorial_without_the_checkout(
     run(commands / "meshsim", "run", "quickstart", cwd=tmp_path)
     assert list(tmp_path.glob("runs/**/*.html"))
     run(*uv, *install, "pytest", cwd=tmp_path)
-    tutorial = [block for block in BLOCKS if block.page == "docs/tutorials/application.md"]
-    assert tutorial
-    assert faults_of(tutorial, tmp_path_factory.mktemp("r"), commands) == []
+    for name in ("application", "fleet-size"):
+        tutorial = [block for block in BLOCKS if block.page == f"docs/tutorials/{name}.md"]
+        assert tutorial
+        assert faults_of(tutorial, tmp_path_factory.mktemp("r"), commands) == []
 
 
 @pytest.mark.extended
@@ -186,26 +187,25 @@ def test_client_installs_alone_as_the_manual_says(sources: Path, tmp_path: Path)
 def test_without_a_suitable_python_uv_is_asked_for_one(tmp_path: Path) -> None:
     """Stand-ins: Pythons that fail the check of their version, and a uv without a network."""
     python = '[ "$1" = --version ] && echo Python 3.15.0'
-    programs = {f"python3{minor}": python for minor in ("", ".11", ".12", ".13", ".14")}
+    programs = {f"python3{minor}": python for minor in ("", ".14")}
     for name, script in (programs | {"uv": 'echo "uv $*"; exit 1'}).items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
     command = ["make", "install", "PREFIX=~/there"]
     environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "HOME": str(tmp_path)}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
-    assert "Python 3.15.0: taking 3.13 through uv\nuv python install 3.13\n" in done.stdout
+    assert "Python 3.15.0: taking 3.14 through uv\nuv python install 3.14\n" in done.stdout
     assert "PYTHON=" in done.stderr and done.returncode
     assert (tmp_path / "there/bin").is_dir()
 
 
 @pytest.mark.parametrize(
     ("on_path", "fetched", "taken"),
-    [("12 14", "13", "12"), ("14", "13", "13"), ("14", "", "14"), ("15", "", None)],
+    [("14 15", "", "14"), ("13 15", "14", "14"), ("13 15", "", None)],
 )
-def test_python_3_14_is_the_last_resort(on_path, fetched, taken, tmp_path: Path) -> None:
+def test_only_the_projects_python_is_taken(on_path, fetched, taken, tmp_path: Path) -> None:
     """The stand-ins of Python pass only the check of their version, and uv may fetch one."""
-    scripts = dict.fromkeys(("python3", "python3.11", "python3.12", "python3.13"), "exit 1")
-    scripts["python3.14"] = "exit 1"
+    scripts = dict.fromkeys(("python3", "python3.14"), "exit 1")
     scripts["uv"] = f'[ "$2" = install ] || echo {tmp_path}/fetched' if fetched else "exit 1"
     minors = {f"python3.{minor}": minor for minor in on_path.split()}
     for name, minor in (minors | {"python3": on_path[-2:], "fetched": fetched}).items():
@@ -221,7 +221,6 @@ def test_python_3_14_is_the_last_resort(on_path, fetched, taken, tmp_path: Path)
     environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
     assert re.findall(r"Making .* with Python 3.(\d+)", done.stdout) == ([taken] if taken else [])
-    assert ("tokens do not work" in done.stdout) == (taken == "14")
 
 
 def test_users_get_the_versions_that_the_tests_run_with() -> None:

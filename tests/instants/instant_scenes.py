@@ -73,7 +73,7 @@ class Scene:
         try:
             scenario, fault, victim, seconds = name.split(":")
             at_ns = int(Decimal(seconds) * SECOND)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             raise ValueError(f"{name!r} is not SCENARIO:FAULT:NODE:SECONDS") from None
         _check_choice(scenario, list(SCENARIOS))
         _check_choice(fault, list(FAULTS))

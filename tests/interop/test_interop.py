@@ -50,7 +50,7 @@ def missing() -> str:
     return ""
 
 
-pytestmark = [pytest.mark.tokens, pytest.mark.skipif(bool(missing()), reason=missing())]
+pytestmark = pytest.mark.skipif(bool(missing()), reason=missing())
 
 
 @dataclass

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import cProfile
 import gc
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -24,32 +23,12 @@ from sim.world_options import WorldOptions
 from tests.sim.sample_worlds import cabled
 
 CALLS_MAX = {
-    (3, 11): {
-        "tiny shard": 1_855,
-        "tiny shard with input": 2_280,
-        "forwarded packet": 182,
-        "idle minute": 18_350,
-    },
-    (3, 12): {
-        "tiny shard": 1_795,
-        "tiny shard with input": 2_280,
-        "forwarded packet": 181,
-        "idle minute": 17_900,
-    },
-    (3, 13): {
-        "tiny shard": 1_795,
-        "tiny shard with input": 2_280,
-        "forwarded packet": 181,
-        "idle minute": 17_900,
-    },
-    (3, 14): {
-        "tiny shard": 1_795,
-        "tiny shard with input": 2_280,
-        "forwarded packet": 181,
-        "idle minute": 17_900,
-    },
+    "tiny shard": 1_795,
+    "tiny shard with input": 2_280,
+    "forwarded packet": 181,
+    "idle minute": 17_900,
 }
-"""The bounds for each supported Python, which are about 3% above the counts."""
+"""The bounds, which are about 3% above the counts."""
 
 SHARDS = 200
 PACKETS = 100
@@ -148,7 +127,7 @@ def main() -> None:
     top = parser.parse_args().top
     for name, workload in WORKLOADS.items():
         calls = Counter(workload())
-        bound = CALLS_MAX[sys.version_info[:2]][name]
+        bound = CALLS_MAX[name]
         print(f"{name}: {calls.total():,.0f} calls, at most {bound:,}")  # noqa: T201
         for function, count in calls.most_common(top):
             print(f"{count:10,.1f}  {function}")  # noqa: T201

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 import pytest
 
 from tests.node.call_counts import CALLS_MAX, WORKLOADS
@@ -14,4 +12,4 @@ from tests.node.call_counts import CALLS_MAX, WORKLOADS
 def test_nodes_stay_within_their_budget_of_calls(name):
     calls = sum(WORKLOADS[name]().values())
     advice = "compare `python -m tests.node.call_counts --top 40` before and after your change"
-    assert calls <= CALLS_MAX[sys.version_info[:2]][name], advice
+    assert calls <= CALLS_MAX[name], advice

@@ -168,7 +168,7 @@ def fault_of(line: str) -> str | None:
     owner, member, arguments = parse_line(line)
     try:
         found = find(owner)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return "cannot be imported"
     if member and not hasattr(found, member) and member not in _members(found):
         return "is missing"
@@ -230,7 +230,7 @@ def _named(texts: list[str]) -> Iterator[str]:
     for is_run, dotted in {found for text in texts for found in _DOTTED.findall(text)}:
         try:
             found = resolve_name(dotted)
-        except (ImportError, AttributeError):  # a file, such as meshd.service
+        except ImportError, AttributeError:  # a file, such as meshd.service
             continue
         if is_run:
             yield f"{dotted}:"

@@ -40,7 +40,7 @@ def links() -> KnownLinks:
     )
 
 
-def graph_of(links: KnownLinks) -> "nx.DiGraph[NodeId]":
+def graph_of(links: KnownLinks) -> nx.DiGraph[NodeId]:
     nodes = links.occupants.nodes
     graph: nx.DiGraph[NodeId] = nx.DiGraph()
     graph.add_weighted_edges_from([(ME, WIRED, 5), (WIRED, nodes[50], 7)])

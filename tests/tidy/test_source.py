@@ -25,7 +25,7 @@ PURE = tuple(
     for module in contract["source_modules"]
 )
 TOP_LEVEL = {
-    *(".ci", ".github", ".gitignore", "LICENSE", "Makefile"),
+    *(".ci", ".github", ".gitignore", ".python-version", "LICENSE", "Makefile"),
     *("CHANGELOG.md", "CONTRIBUTING.md", "README.md"),
     *("docs", "install.lock", "meshd", "protocols", "pyproject.toml", "requirements.lock"),
     *("node.lock", "runtimes.lock"),

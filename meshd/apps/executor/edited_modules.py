@@ -32,7 +32,7 @@ def is_edited(module: ModuleType, path: str, source: bytes) -> bool:
     try:
         with warnings.catch_warnings(action="ignore"):
             code = compile(source, path, "exec", dont_inherit=True)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return True
     compiled = set(_code_within(code))
     # A reload keeps the functions that were deleted from the file, so those prove nothing.

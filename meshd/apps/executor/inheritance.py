@@ -188,7 +188,7 @@ def _assigned_variables() -> set[str]:
         libc = ctypes.CDLL(None)
         first = ctypes.c_size_t.in_dll(libc, "program_invocation_name").value
         entries = ctypes.POINTER(ctypes.c_size_t).in_dll(libc, "environ")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         import psutil
 
         inherited = psutil.Process().environ()

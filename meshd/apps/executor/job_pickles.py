@@ -86,7 +86,7 @@ class JobPickles:
         if id(definition) not in self._tokens:
             try:
                 digest = content_hash(definition)
-            except (pickle.PicklingError, TypeError):  # Some parts of decorators cannot go alone.
+            except pickle.PicklingError, TypeError:  # Some parts of decorators cannot go alone.
                 digest = definitions.token_of(definition)
             self._add(definition, digest)
         return self._tokens[id(definition)][0]

@@ -134,7 +134,7 @@ def _dump(
         name = found.args[0]
     try:
         return _dump_decorated(value, buffers, new_pickler, imports_globals=False)
-    except (pickle.PicklingError, TypeError):
+    except pickle.PicklingError, TypeError:
         try:
             return _dump_decorated(value, buffers, new_pickler, imports_globals=True)
         except (pickle.PicklingError, TypeError) as error:
@@ -362,4 +362,5 @@ def duration_key(function: object) -> Hashable:
     code = getattr(function, "__code__", None)
     if isinstance(code, CodeType):
         return code.co_filename, code.co_firstlineno, code.co_name
-    return type(function), str(getattr(function, "__name__", ""))
+    kind: type = type(function)
+    return kind, str(getattr(function, "__name__", ""))

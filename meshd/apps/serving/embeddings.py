@@ -227,7 +227,7 @@ def _vector(output: bytes, request: _Request) -> str | list[float]:
     try:
         (vectors,) = unpack_tensors(output).values()
         (vector,) = np.atleast_2d(vectors).astype("<f4", casting="equiv")
-    except (InputError, TypeError, ValueError):
+    except InputError, TypeError, ValueError:
         raise MeshError("bad-model", "a replica did not answer with one vector") from None
     if not np.isfinite(vector).all():
         raise MeshError("bad-model", "the model's vector for a text has NaN or infinity in it")

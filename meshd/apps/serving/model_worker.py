@@ -61,7 +61,7 @@ class ModelWorker:
             with move_on_after_running(within_s):
                 try:
                     return await self._exchange(delimited(msgspec.msgpack.encode(call)))
-                except (OSError, trio.ClosedResourceError):
+                except OSError, trio.ClosedResourceError:
                     raise self._crash_error() from None
         raise MeshError("crashed", f"the model's worker did not answer within {within_s:g} s")
 

@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import cached_property
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
@@ -287,10 +287,7 @@ class ChatRequest(CommonRequest):
         return OutputRules(self._schema(), tools, must_call, may_call_several)
 
 
-Request = TypeVar("Request", bound=CommonRequest)
-
-
-def parse_request(body: bytes, kind: type[Request]) -> Request:
+def parse_request[Request: CommonRequest](body: bytes, kind: type[Request]) -> Request:
     """Decode the JSON body of a request, and list in its `warnings` what has no effect.
 
     Raises:

@@ -191,7 +191,7 @@ class TunnelEntry:
             await self._carry(local, stream, address, target, is_connected=True)
         except MeshError as error:
             self._on_failed(address, node, target, error)
-        except (trio.TooSlowError, trio.BrokenResourceError):
+        except trio.TooSlowError, trio.BrokenResourceError:
             message = f"the client disconnected, or connecting took more than {HANDSHAKE_S:g} s"
             self._on_failed(address, node, target, MeshError("time-out", message))
 

@@ -12,7 +12,7 @@ import tomllib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -46,8 +46,6 @@ _SYNTAX_ADVICE = {
 }
 """The advice for a line with a syntax error, by the first pattern that the line matches."""
 
-_Record = TypeVar("_Record")
-
 
 class DocumentError(ValueError):
     """The errors of a document, one on each line. The reader of a format adds its error code."""
@@ -71,7 +69,7 @@ class ParsedDocument:
             path = path[: max(path.rfind("."), path.rfind("["), 0)]
         return self.lines.get(path)
 
-    def convert(self, kind: type[_Record]) -> _Record:
+    def convert[Record](self, kind: type[Record]) -> Record:
         """Return the data as a record.
 
         Raises:

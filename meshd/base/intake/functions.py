@@ -248,7 +248,7 @@ def _is_rule_class(found: object) -> TypeGuard[type]:
 def _accepts(function: Callable[..., Any], *arguments: object, **keywords: object) -> bool:
     try:
         signature_of(function).bind(*arguments, **keywords)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return True
 

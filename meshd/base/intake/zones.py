@@ -153,7 +153,7 @@ def rules_of(zone: str) -> tzinfo | None:
         return timezone(-ahead if found[1] == "-" else ahead)
     try:
         return ZoneInfo(zone) if "/" in zone else None
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         return None
 
 

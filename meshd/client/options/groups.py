@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
-from typing import Any, TypeVar, get_args, get_type_hints
+from typing import Any, get_args, get_type_hints
 
 from typer.models import OptionInfo
-
-Group = TypeVar("Group")
 
 
 @dataclass(frozen=True)
@@ -44,7 +42,7 @@ def options_of(group: Any) -> Iterator[GroupOption]:
             yield GroupOption(each.name, types[each.name], each.default)
 
 
-def assemble(group: type[Group], values: Mapping[str, Any]) -> Group:
+def assemble[Group](group: type[Group], values: Mapping[str, Any]) -> Group:
     """Build a group from values by the names of its options. Others keep their defaults."""
     arguments = {}
     for name, kind in get_type_hints(group).items():

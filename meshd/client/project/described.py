@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic
+from typing import Any
 
-from meshd.client.options.groups import Group, assemble, options_of
+from meshd.client.options.groups import assemble, options_of
 from meshd.client.project.file import ProjectFile, ProjectTable, lacking_table
 from meshd.client.project.files import project_files
 from meshd.client.project.keys import WorkKind
@@ -19,7 +19,7 @@ from protocols.errors import InputError, MeshError
 
 
 @dataclass(frozen=True)
-class DescribedWork(Generic[Group]):
+class DescribedWork[Group]:
     """The name, the program and the options of one item of lasting work."""
 
     name: str

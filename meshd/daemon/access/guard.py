@@ -13,7 +13,6 @@ from weakref import WeakValueDictionary
 
 import trio
 
-from meshd.base.distribution import missing_package, missing_packages
 from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.access.decision import (
     AccessPolicy,
@@ -252,8 +251,6 @@ class AccessGuard:
 
 def _token_obstacle(policy: TrustPolicy) -> str:
     """Return the reason why a daemon can accept no token at all, or "" if it can."""
-    if "biscuit-python" in missing_packages():
-        return missing_package("biscuit-python").message
     return "this node has no operator yet, so run `meshd doctor` there" if policy.open else ""
 
 

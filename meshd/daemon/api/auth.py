@@ -3,9 +3,6 @@
 A Biscuit token (https://www.biscuitsec.org) is signed with the operator's key. Any holder can
 attenuate it by adding restrictions, but nobody can remove one. It is a bearer token unless it is
 bound to a client's id.
-
-Without the Biscuit library, `grant`, `attenuate` and `Capability.read` raise "missing-package". No
-`Capability` can then exist, so every request that needs one is refused.
 """
 
 from __future__ import annotations
@@ -14,12 +11,11 @@ import hashlib
 import re
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from importlib import import_module
 from typing import Any, Literal, TypeAlias, get_args
 
+import biscuit_auth
 import msgspec
 
-from meshd.base.distribution import missing_package, missing_packages
 from meshd.base.names import base_characters
 from meshd.host.adapters.address import public_key_of
 from protocols.bounds import CAPABILITY_CHARS_MAX
@@ -69,21 +65,13 @@ _NO_WORK = 'operation("put") or starts_work(false)'
 _SUNLIT_SHAPE = "(outside the Earth's shadow)"
 """The text by which a capability refers to the region `sunlit`."""
 
-biscuits: Any = None if "biscuit-python" in missing_packages() else import_module("biscuit_auth")
-"""The `biscuit_auth` module, or None if it is not installed, as on Python 3.14."""
-
-_FAULT_NAMES = (
-    "AuthorizationError",
-    "BiscuitValidationError",
-    "BiscuitSerializationError",
-    "BiscuitBlockError",
-    "BiscuitBuildError",
-    "DataLogError",
-)
-"""The names of the Biscuit library's own exceptions."""
-
-_FAULTS: tuple[type[Exception], ...] = (
-    *(getattr(biscuits, name) for name in _FAULT_NAMES if biscuits),
+_FAULTS = (
+    biscuit_auth.AuthorizationError,
+    biscuit_auth.BiscuitValidationError,
+    biscuit_auth.BiscuitSerializationError,
+    biscuit_auth.BiscuitBlockError,
+    biscuit_auth.BiscuitBuildError,
+    biscuit_auth.DataLogError,
     ValueError,
     OverflowError,
     TypeError,
@@ -152,7 +140,6 @@ def grant(
         InputError: "bad-bound" if a restriction cannot be enforced, or "usage" if the label or the
             user is malformed.
     """
-    _require_library()
     if label and (not _is_label(label) or _ID.fullmatch(base_characters(label))):
         form = (
             f"use up to {_LABEL_CHARS} letters, digits, spaces and . _ @ + - that do not form an id"
@@ -162,12 +149,14 @@ def grant(
         message = f"{user!r} is not the id of a user, which has 16 hexadecimal digits"
         raise InputError("usage", f"{message}; meshd operator show lists them")
     _check_enforceable(bounds, frozenset(operations))
-    builder = biscuits.BiscuitBuilder(*_checks(bounds))
+    builder = biscuit_auth.BiscuitBuilder(*_checks(bounds))
     facts = [*(("right", each) for each in operations), ("label", label), ("user", user)]
     for predicate, value in facts:
         if value:
             builder.add_code(predicate + "({value});", {"value": value})
-    return _encoded(builder.build(biscuits.PrivateKey.from_bytes(seed, biscuits.Algorithm.Ed25519)))
+    return _encoded(
+        builder.build(biscuit_auth.PrivateKey.from_bytes(seed, biscuit_auth.Algorithm.Ed25519))
+    )
 
 
 def attenuate(token: str, operator: NodeId, bounds: CapabilityBounds) -> str:
@@ -177,12 +166,11 @@ def attenuate(token: str, operator: NodeId, bounds: CapabilityBounds) -> str:
         InputError: "bad-capability" if the token is malformed or was not signed by `operator`, or
             "bad-bound" if a restriction cannot be enforced.
     """
-    _require_library()
     try:
-        known = biscuits.Biscuit.from_base64(token, _public(operator))
+        known = biscuit_auth.Biscuit.from_base64(token, _public(operator))
         rights = frozenset(_facts(known.block_source(0), "right"))
         _check_enforceable(bounds, rights)
-        return _encoded(known.append(biscuits.BlockBuilder(*_checks(bounds))))
+        return _encoded(known.append(biscuit_auth.BlockBuilder(*_checks(bounds))))
     except _FAULTS as error:
         raise InputError("bad-capability", f"this is not a valid capability: {error}") from None
 
@@ -201,7 +189,7 @@ class Capability:
     """The name that listings show for the token's user, or "" if it has none."""
     user: str
     """The id of the token's user. It is the token's own id, unless it succeeds another token."""
-    _token: Any = field(repr=False)
+    _token: biscuit_auth.Biscuit = field(repr=False)
 
     @property
     def id(self) -> str:
@@ -238,10 +226,9 @@ class Capability:
         if not token:
             message = "this request needs a capability (an access token) from an operator"
             raise MeshError("no-capability", message)
-        _require_library()
         for operator in operators:
             try:
-                biscuit = biscuits.Biscuit.from_base64(token, _public(operator))
+                biscuit = biscuit_auth.Biscuit.from_base64(token, _public(operator))
             except _FAULTS:
                 continue
             name = str(biscuit.revocation_ids[0])
@@ -280,7 +267,7 @@ class Capability:
             "now": _date(now),
         }
         try:
-            builder = biscuits.AuthorizerBuilder(code, parameters)
+            builder = biscuit_auth.AuthorizerBuilder(code, parameters)
             for shape, radius_m in _regions_of(request.placement):
                 region = {"shape": shape, "radius_m": radius_m}
                 builder.add_code("region({shape}, {radius_m});", region)
@@ -294,11 +281,6 @@ class Capability:
             reasons = _explain(str(error), request, shards) or str(error)
             message = f"the capability does not allow this: {reasons}"
             raise MeshError("capability-refused", message) from None
-
-
-def _require_library() -> None:
-    if biscuits is None:
-        raise missing_package("biscuit-python")
 
 
 def _explain(failure: str, request: AccessRequest, shards: int) -> str:
@@ -358,7 +340,7 @@ def _check_enforceable(bounds: CapabilityBounds, rights: frozenset[str]) -> None
     raise InputError("bad-bound", fault)
 
 
-def _encoded(biscuit: Any) -> str:
+def _encoded(biscuit: biscuit_auth.Biscuit) -> str:
     """Return a token in base64, or raise "bad-bound" if no request could carry it."""
     token = str(biscuit.to_base64())
     if len(token) > CAPABILITY_CHARS_MAX:
@@ -367,8 +349,10 @@ def _encoded(biscuit: Any) -> str:
     return token
 
 
-def _public(operator: NodeId) -> Any:
-    return biscuits.PublicKey.from_bytes(public_key_of(operator), biscuits.Algorithm.Ed25519)
+def _public(operator: NodeId) -> biscuit_auth.PublicKey:
+    return biscuit_auth.PublicKey.from_bytes(
+        public_key_of(operator), biscuit_auth.Algorithm.Ed25519
+    )
 
 
 def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:

@@ -6,9 +6,10 @@ import errno
 import math
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import trio
@@ -44,7 +45,6 @@ OCTETS = "application/octet-stream"
 METRICS_TEXT = "text/plain; version=0.0.4; charset=utf-8"
 """Media type of the Prometheus text exposition format."""
 
-T = TypeVar("T")
 
 _STATUS: dict[str, int] = {
     "no-capability": 401,
@@ -55,7 +55,6 @@ _STATUS: dict[str, int] = {
     "sandboxed": 403,
     "body-too-large": 413,
     "blob-too-large": 413,
-    "missing-package": 501,
     "time-out": 504,
     "watchers-full": 503,
     "book-full": 503,
@@ -103,10 +102,8 @@ class Duplex(Response):
 
         headers = [(b"content-type", OCTETS.encode())]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
-        try:
+        with suppress(ClientDisconnect):
             await self._run(write)
-        except* ClientDisconnect:
-            pass
         await send({"type": "http.response.body"})
 
 
@@ -169,7 +166,7 @@ def _fields(kind: Any) -> tuple[inspect.Field, ...]:
     return info.fields
 
 
-def parse_json(data: bytes, kind: type[T]) -> T:
+def parse_json[T](data: bytes, kind: type[T]) -> T:
     """Decode a JSON request body as the given type, treating an empty body as `{}`.
 
     Raises:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
-from typing import TYPE_CHECKING, ClassVar, TypeVar
+from typing import TYPE_CHECKING, ClassVar
 
 import trio
 
@@ -38,8 +38,6 @@ INSTALLED = (
     "meshd.dashboard.routes",
 )
 """The module through which each application registers itself."""
-
-_A = TypeVar("_A", bound="Application")
 
 
 class Application:
@@ -104,7 +102,7 @@ class Applications:
         self.by_name = {name: kind(context, self) for name, kind in kinds.items()}
         self.all = tuple(self.by_name.values())
 
-    def get(self, kind: type[_A]) -> _A:
+    def get[A: Application](self, kind: type[A]) -> A:
         """Return this daemon's instance of an application."""
         return next(each for each in self.all if isinstance(each, kind))
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from meshd.base.distribution import installed_version, missing_packages
+from meshd.base.distribution import installed_version
 from meshd.daemon.api.schema import (
     DaemonIdentity,
     DaemonStatus,
@@ -131,7 +131,6 @@ class NodesApi:
             nodes_behind=nodes_behind(context),
             versions_awaited=sorted(each.listed.number for each in node.sky.awaited()),
             node_problems=problem_groups(context),
-            missing_packages=list(missing_packages()),
             restored=self._restored,
         )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 import trio
@@ -33,8 +33,6 @@ from meshd.queries.region_capacity import (
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.errors import MeshError, NotFound
 from protocols.types import MILLISECOND, SECOND, Instant
-
-T = TypeVar("T")
 
 
 class CatalogRequest(Request, frozen=True):
@@ -82,7 +80,7 @@ class RegionsApi:
         """
         return await self._count(lambda fleet, now: region_forecast(fleet, request, now))
 
-    async def _count(self, work: Callable[[Fleet, Instant], T]) -> T:
+    async def _count[T](self, work: Callable[[Fleet, Instant], T]) -> T:
         """Collect the current load of the fleet, and run `work` on it in a thread."""
         context = self._context
         if context.plan_source is None:

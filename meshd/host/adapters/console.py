@@ -21,7 +21,8 @@ class TextConsole(Console):
     """
 
     def render_str(self, text: str, **options: Any) -> Text:
-        return super().render_str(for_terminal(text), **options | {"markup": False, "emoji": False})
+        options.update(markup=False, emoji=False)
+        return super().render_str(for_terminal(text), **options)
 
 
 def styled(text: str, style: str = "", then: str = "") -> Text:

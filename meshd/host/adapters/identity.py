@@ -134,7 +134,7 @@ def verify(node: NodeId, message: bytes, signature: bytes) -> bool:
     try:
         key = Ed25519PublicKey.from_public_bytes(public_key_of(node))
         key.verify(signature, message)
-    except (InvalidSignature, InputError, ValueError):
+    except InvalidSignature, InputError, ValueError:
         return False
     return True
 

@@ -39,7 +39,7 @@ def own_ip(address: str) -> str | None:
     """
     try:
         entries = socket.getaddrinfo(host_and_port(address)[0], 0, family_of(address))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return None
     for family, _, _, _, where in sorted(entries):
         try:

@@ -50,7 +50,7 @@ class KeyAgreement:
         """Return the secret that is shared with a node, or None if its id holds no valid key."""
         try:
             return self._secret.exchange(X25519PublicKey.from_public_bytes(_montgomery(node)))
-        except (InputError, ValueError):  # no key in the id, or a point of small order
+        except InputError, ValueError:  # no key in the id, or a point of small order
             return None
 
 

@@ -13,7 +13,7 @@ from email.message import Message
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from http.client import HTTPException
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urlsplit
 from urllib.request import HTTPRedirectHandler, ProxyHandler, Request, build_opener
@@ -36,8 +36,6 @@ _TIMEOUT_S = 30.0
 
 _RESPONSE_BYTES_MAX = 16 << 20
 """Maximum size of a response. A page of 100 records takes about 100 kB."""
-
-Record = TypeVar("Record")
 
 
 class Terminal(msgspec.Struct, frozen=True, rename="camel"):
@@ -66,13 +64,13 @@ class ServiceAddress(msgspec.Struct, frozen=True, rename="camel"):
     longitude: float | None = None
 
 
-class _Page(msgspec.Struct, Generic[Record], rename="camel"):
+class _Page[Record](msgspec.Struct, rename="camel"):
     is_last_page: bool
     results: list[Record] | None = None
     total_count: int | None = None
 
 
-class _Listing(msgspec.Struct, Generic[Record], rename="camel"):
+class _Listing[Record](msgspec.Struct, rename="camel"):
     content: _Page[Record] | None = None
     is_valid: bool = True
 
@@ -121,7 +119,7 @@ class StarlinkAccount:
         self._opener = build_opener(_NoRedirects, ProxyHandler({} if is_local else None))
         self._token = ""
 
-    def list_all(self, resource: str, kind: type[Record]) -> list[Record]:
+    def list_all[Record](self, resource: str, kind: type[Record]) -> list[Record]:
         """Return every record of a resource, such as `user-terminals`, from all its pages.
 
         Raises:
@@ -145,7 +143,7 @@ class StarlinkAccount:
             )
         return list(records)
 
-    def _page(self, resource: str, kind: type[Record], number: int) -> _Page[Record]:
+    def _page[Record](self, resource: str, kind: type[Record], number: int) -> _Page[Record]:
         url = f"{self._url}/public/v2/{resource}?page={number}"
         response = self._get(url) if self._token else None
         if response is None or response.status == HTTPStatus.UNAUTHORIZED:
@@ -215,7 +213,7 @@ def _retry_after_s(headers: Message, default: float) -> float:
     try:
         wait = parsedate_to_datetime(value) - parsedate_to_datetime(headers.get("Date", ""))
         return max(0.0, wait.total_seconds())
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return default
 
 

@@ -109,7 +109,7 @@ def _cut_to_terminal(text: str) -> str:
     """Truncate text to the width of stderr's terminal, since a wrapped line cannot be erased."""
     try:
         columns = os.get_terminal_size(sys.stderr.fileno()).columns
-    except (OSError, ValueError):
+    except OSError, ValueError:
         columns = 0
     # Some terminals wrap as soon as the last column is written, so it is left empty.
     room = (columns or _DEFAULT_COLUMNS) - 1

@@ -6,14 +6,12 @@ import queue
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import outcome
 import trio
 
 from meshd.host.adapters.private_trio import start_threads_with
-
-T = TypeVar("T")
 
 RESERVED_THREADS = 3
 """Number of threads that a daemon keeps. One may wait for a commit and one for a blob."""
@@ -58,7 +56,7 @@ class ThreadReserve:
             del call, deliver  # They may hold large buffers.
 
 
-async def run_in_thread(call: Callable[..., T], *arguments: object) -> T:
+async def run_in_thread[T](call: Callable[..., T], *arguments: object) -> T:
     """Return the result of a blocking call, like `trio.to_thread.run_sync`.
 
     trio's limit on threads does not apply, because acquiring it lets all other tasks run before the

@@ -136,7 +136,7 @@ def is_file(path: Path) -> bool:
     """Return whether a file exists. Unlike `Path.is_file`, this accepts a name that is too long."""
     try:
         return path.expanduser().is_file()
-    except (OSError, RuntimeError):  # The latter means that `~user` is unknown.
+    except OSError, RuntimeError:  # The latter means that `~user` is unknown.
         return False
 
 

@@ -243,7 +243,7 @@ def _move_settings(staging: Path, old_homes: list[str], home: Path) -> None:
 def _is_another_node(home: Path, node: str) -> bool:
     try:
         return load(home / KEY).node_id != node
-    except (OSError, MeshError):
+    except OSError, MeshError:
         return False
 
 

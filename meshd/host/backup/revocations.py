@@ -30,7 +30,7 @@ def keep_revocations(home: Path, staging: Path) -> str:
     for path in (home / STORE, *sorted(earlier)):
         try:
             checked = check_store(path)
-        except (sqlite3.Error, OSError, UnicodeDecodeError):
+        except sqlite3.Error, OSError, UnicodeDecodeError:
             doubts.append(f"{path} was missing or unreadable")
             continue
         known += merge_revocations(checked.usable).items()

@@ -129,7 +129,7 @@ def _file_stamps(path: Path) -> list[tuple[str, int, int]]:
         files = sorted(path.iterdir()) if path.is_dir() else [path]
         stats = ((file, file.stat()) for file in files if file.exists())
         return [(str(file.absolute()), each.st_size, each.st_ctime_ns) for file, each in stats]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

@@ -73,7 +73,7 @@ class Origins:
             if header is not None:
                 origins._add_table(header[1], header[0].absolute(), is_read=False)
             origins._add_project(names_in(requirements))
-        except (AttributeError, KeyError, TypeError):
+        except AttributeError, KeyError, TypeError:
             message = f"the sources or indexes that are declared in {origins.folder} are invalid"
             raise InputError("bad-requirement", f"{message}; `uv lock` shows the fault") from None
         for name in _urls_in(requirements):  # The caller has said where this one comes from.

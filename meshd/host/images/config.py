@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from codecs import BOM_UTF8
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -13,8 +13,6 @@ from protocols.errors import MALFORMED, InputError
 
 DOCUMENT_BYTES_MAX = 4 << 20
 """Maximum size of an image's index, manifest or configuration, as in most registries."""
-
-_Document = TypeVar("_Document")
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +49,7 @@ def parse_config(data: bytes) -> ImageConfig:
     return config
 
 
-def parse_document(data: bytes, kind: type[_Document], what: str) -> _Document:
+def parse_document[Document](data: bytes, kind: type[Document], what: str) -> Document:
     """Decode one of an image's JSON documents, or raise a "bad-image" error that names `what`."""
     try:
         return msgspec.json.decode(data.removeprefix(BOM_UTF8), type=kind)

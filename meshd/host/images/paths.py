@@ -78,5 +78,5 @@ def mode_of(path: Path) -> int:
     """Return the type and mode of a path itself, not of a link's target, or 0 if it is missing."""
     try:
         return path.lstat().st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return 0

@@ -15,10 +15,10 @@ import struct
 import tarfile
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from contextlib import contextmanager
 from typing import Any
 
-from meshd.base.zstd import zstd
 from meshd.host.jobfiles.content import READ_BYTES, Content
 from protocols.errors import InputError
 

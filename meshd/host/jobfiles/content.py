@@ -174,7 +174,7 @@ def send_range(channel: socket.socket, path: Path, offset: int, size: int) -> It
                 if channel.sendfile(file, offset + done, count) < count:
                     raise _unreadable(path, _SHORTER)
                 yield count
-    except (ConnectionError, TimeoutError):
+    except ConnectionError, TimeoutError:
         raise
     except OSError as error:
         raise _unreadable(path, error.strerror) from None

@@ -114,6 +114,6 @@ def _is_json(text: str, name: str) -> bool:
         return begin == "{" or name.endswith(".json")
     try:
         json.loads(text)
-    except (json.JSONDecodeError, RecursionError):
+    except json.JSONDecodeError, RecursionError:
         return False
     return True

@@ -12,7 +12,7 @@ from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -151,10 +151,7 @@ def check_job(document: ParsedDocument, folder: Path, source: str, name: str) ->
     return ParsedJob(replace(job, name=job.name or name), folder, patterns, listings=listings)
 
 
-_Work = TypeVar("_Work", bound=WorkSpec)
-
-
-def _completed(work: _Work, keys: Mapping[str, Any], folder: Path) -> _Work:
+def _completed[Work: WorkSpec](work: Work, keys: Mapping[str, Any], folder: Path) -> Work:
     """Return `work` with its wildcards expanded, and with what follows from the given `keys`.
 
     A missing kind is inferred, and memory is reserved if it was declared, even as the default.

@@ -48,7 +48,7 @@ def detect_accelerators() -> tuple[str, ...]:
         answer = subprocess.run(
             python_command("-c", program), capture_output=True, timeout=PROBE_S, check=True
         )
-    except (OSError, subprocess.SubprocessError):  # a crashed or hung driver is unusable
+    except OSError, subprocess.SubprocessError:  # a crashed or hung driver is unusable
         return ()
     return tuple(answer.stdout.rpartition(b"\n=")[2].decode().split())
 

@@ -79,7 +79,7 @@ class RunBatches:
         try:
             with trio.fail_after(BATCH_TIMEOUT_S):
                 results = await self._exchange(worker, shards, cids, str(output))
-        except (MeshError, OSError, trio.TooSlowError):
+        except MeshError, OSError, trio.TooSlowError:
             await worker.kill()
             await worker.start()
         else:

@@ -372,7 +372,7 @@ def _usage(environment: Path) -> tuple[int, int]:
     try:
         file = environment / _SIZE_FILE
         return file.stat().st_mtime_ns, int(file.read_text())
-    except (FileNotFoundError, NotADirectoryError, ValueError):
+    except FileNotFoundError, NotADirectoryError, ValueError:
         return 0, 0
 
 

@@ -21,7 +21,7 @@ PROBE_S = 30.0
 """Time within which an interpreter must report its version."""
 
 _ON_PATH = re.compile(r"python(3\.(?:1[1-9]))")
-"""Pattern of the programs on the PATH that are offered. Clients need Python 3.11 or later."""
+"""Pattern of the programs on the PATH that are offered."""
 
 _PROBE = """
 import json, sys
@@ -129,5 +129,5 @@ def _probe(program: Path) -> Interpreter | None:
             check=True,
         )
         return msgspec.json.decode(probe.stdout.strip().rpartition(b"\n")[2], type=Interpreter)
-    except (OSError, ValueError, subprocess.SubprocessError, msgspec.DecodeError):
+    except OSError, ValueError, subprocess.SubprocessError, msgspec.DecodeError:
         return None

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Container, Hashable
-from typing import Generic, TypeVar
-
-Peer = TypeVar("Peer", bound=Hashable)
 
 
-class Liveness(Generic[Peer]):
+class Liveness[Peer: Hashable]:
     """A failure detector that counts each peer's consecutive unanswered heartbeats.
 
     The caller decides what a heartbeat is and when to send one. Because the detector counts

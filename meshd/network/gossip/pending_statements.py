@@ -6,14 +6,12 @@ known. Gossip may deliver the statement first, and then it waits here.
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from meshd.core import Effect, Note
 from meshd.core.roster import StatementEntry
 from meshd.core.trust.trust import UNKNOWN
 from protocols.types import MINUTE, Instant, NodeId
-
-T = TypeVar("T")
 
 WAITING_MAX = 4_096
 """Maximum number of statements held while they wait for their author's certificate."""
@@ -90,7 +88,7 @@ class PendingStatements:
         return len(self._waiting) + len(self._refused)
 
 
-def _put_bounded(table: dict[int, T], tag: int, value: T, max_entries: int) -> None:
+def _put_bounded[T](table: dict[int, T], tag: int, value: T, max_entries: int) -> None:
     table.pop(tag, None)
     table[tag] = value
     if len(table) > max_entries:

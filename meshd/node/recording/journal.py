@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
-from typing import ParamSpec
 
 import msgspec
 
@@ -23,7 +22,6 @@ WAITING_BYTES_MAX = 256 << 20
 runs on.
 """
 
-Arguments = ParamSpec("Arguments")
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -45,7 +43,9 @@ class Journal:
         self.ended: Why | None = None
         """The reason why the recording ended, or None while it continues."""
 
-    def record_proofs(self, prove: Callable[Arguments, bytes]) -> Callable[Arguments, bytes]:
+    def record_proofs[**Arguments](
+        self, prove: Callable[Arguments, bytes]
+    ) -> Callable[Arguments, bytes]:
         """Wrap a signing or MAC function so that its results are recorded with the current event.
 
         A replay reuses these results, and so does not need the node's private key.

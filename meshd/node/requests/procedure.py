@@ -9,12 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from meshd.core import Event
 from protocols.types import JobId
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,5 +46,5 @@ BEFORE_CHANGE = WaitUntil(lambda: True, 0)
 If the caller has hung up during those waits, its `yield` raises "client-gone".
 """
 
-Procedure: TypeAlias = Generator[Event | WaitUntil | WaitForAcceptance, Any, _Result]
+type Procedure[Result] = Generator[Event | WaitUntil | WaitForAcceptance, Any, Result]
 """The steps of a request. The `yield` of an event returns the effects that it had."""

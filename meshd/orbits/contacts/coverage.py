@@ -244,9 +244,9 @@ def orbital_planes(plan: ContactPlan) -> list[int]:
 
 
 def _planes(plan: ContactPlan) -> list[int]:
-    plane = np.full(plan.n_sites, -1)
     if plan.trajectory is None:
-        return plane.tolist()
+        return [-1] * plan.n_sites
+    plane = np.full(plan.n_sites, -1)
     normals = np.cross(*plan.trajectory.states_at_knot(0))
     normals /= np.linalg.norm(normals, axis=-1, keepdims=True)
     orbits = np.array([kind == "satellite" for kind in plan.kinds]) & np.isfinite(normals[:, 0])

@@ -16,15 +16,13 @@ from collections.abc import Callable
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar, cast
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, ClassVar, cast
 
 _KERNELS: dict[str, Kernel] = {}
 """Every kernel that has been defined so far, by its name `module.function`."""
 
 
-def kernel(function: F) -> F:
+def kernel[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function to be compiled at its first call, cached on disk and run without the GIL.
 
     A kernel may return numbers, arrays, a tuple of them or one NamedTuple of them. It must never
@@ -35,7 +33,7 @@ def kernel(function: F) -> F:
     return _compiled(function)
 
 
-def inner(function: F) -> F:
+def inner[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function as a kernel without reference counting, for use in hot loops.
 
     The function must neither allocate nor return arrays. Numba otherwise increments and decrements
@@ -46,7 +44,7 @@ def inner(function: F) -> F:
     return _compiled(function, _nrt=False)
 
 
-def part(function: F) -> F:
+def part[F: Callable[..., Any]](function: F) -> F:
     """Decorate a small function as an `inner` kernel that is always inlined into its callers."""
     return _compiled(function, _nrt=False, forceinline=True)
 
@@ -115,7 +113,7 @@ class Kernel:
         return Kernel.first_tier(self, *arguments, **keywords)
 
 
-def _compiled(function: F, **options: bool) -> F:
+def _compiled[F: Callable[..., Any]](function: F, **options: bool) -> F:
     made = Kernel(function, options)
     _KERNELS[made.name] = made
     return cast(F, made)

@@ -66,7 +66,7 @@ class KernelCache(NullCache):
             return None
         try:
             data = zlib.decompress(self._file(folder, sig).read_bytes())  # verifies the checksum
-        except (OSError, zlib.error):
+        except OSError, zlib.error:
             return None
         target_context.refresh()
         return _rebuild(target_context, *pickle.loads(data))

@@ -169,4 +169,5 @@ def snapshot_at(graph: ContactMultigraph, at: int) -> Snapshot:
             longest = max(longest, length)
             count += 1
         first[site + 1] = count
-    return Snapshot(first, peers[:count], lengths[:count], graph.ground, shortest, longest)
+    used = lengths[:count]
+    return Snapshot(first, peers[:count], used, graph.ground, shortest, longest)  # type: ignore[arg-type]

@@ -85,7 +85,7 @@ class KernelInterpreter:
                 check = _alarm(started + self._left_s, self._clock)
                 try:
                     return interpret(kernel, arguments, keywords, check)
-                except (TimeoutError, ArithmeticError, ValueError, IndexError):
+                except TimeoutError, ArithmeticError, ValueError, IndexError:
                     pass  # Machine code has a result where Python raises, such as NaN.
                 finally:
                     self._left_s -= self._clock() - started

@@ -7,6 +7,7 @@ Each change has a `key`, and replaces any earlier change with the same key. It a
 from __future__ import annotations
 
 from collections.abc import Sequence
+from compression import zstd
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -14,7 +15,6 @@ import numpy as np
 from msgspec import Meta
 
 from meshd.base.names import fold
-from meshd.base.zstd import zstd
 from meshd.orbits.sky.booked_passes import BookedPass
 from meshd.orbits.sky.elements import Elements, check_elements
 from meshd.orbits.sky.stations import GroundStation, check_station

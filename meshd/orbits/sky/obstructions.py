@@ -60,7 +60,7 @@ class ObstructionMap:
             packed = base64.urlsafe_b64decode(encoded + "==")
             bits = zlib.decompressobj().decompress(packed, PIXELS_ACROSS_MAX**2)
             return cls(int(width), float(rim_deg), bits)
-        except (ValueError, zlib.error):
+        except ValueError, zlib.error:
             raise InputError("bad-obstruction-map", "the embedded map is damaged") from None
 
     def to_text(self) -> str:

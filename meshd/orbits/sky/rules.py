@@ -146,4 +146,4 @@ def _canonical(e: Elements, same: dict[str, Any]) -> Elements:
     on_grid = (e.epoch + _TLE_STEP_NS // 2) // _TLE_STEP_NS * _TLE_STEP_NS
     epoch = on_grid if abs(on_grid - e.epoch) <= 2 * MICROSECOND else e.epoch
     floats = {name: float(f"{getattr(e, name):.12g}") + 0.0 for name in _FLOATS}  # clears -0.0
-    return replace(e, epoch=epoch, **same | floats)
+    return replace(e, epoch=epoch, **{**same, **floats})

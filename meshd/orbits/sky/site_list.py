@@ -6,14 +6,12 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import accumulate
-from typing import TypeVar, overload
+from typing import overload
 
 from meshd.orbits.sky.walker import Shell
 
-T = TypeVar("T")
 
-
-class SiteList(Sequence[T]):
+class SiteList[T](Sequence[T]):
     """One item for each site, where those of the satellites follow from their site numbers.
 
     A tuple of a million names would take 80 MB and half a second to build. A slice is a tuple.

@@ -11,7 +11,7 @@ import hashlib
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Literal, NamedTuple, TypeAlias
 
 import numpy as np
 
@@ -33,9 +33,6 @@ Ranges: TypeAlias = Mapping[tuple[int, int], Iterable[tuple[Instant, Duration]]]
 
 _Rates: TypeAlias = dict[tuple[int, int, Instant, Instant], list[float]]
 """The rates from a to b and from b to a of each contact (a, b, begin, finish), where a < b."""
-
-
-T = TypeVar("T")
 
 
 class Notation(NamedTuple):
@@ -151,7 +148,7 @@ def nodes_of(contacts: Iterable[DirectedContact]) -> tuple[int, ...]:
     return tuple(sorted({node for contact in contacts for node in contact[:2]}))
 
 
-def joined_spans(spans: Iterable[tuple[int, int, T]]) -> list[tuple[int, int, T]]:
+def joined_spans[T](spans: Iterable[tuple[int, int, T]]) -> list[tuple[int, int, T]]:
     """Sort spans (begin, finish, value), and join those of one value that overlap or touch."""
     joined: list[tuple[int, int, T]] = []
     for begin, finish, value in sorted(spans, key=lambda span: span[:2]):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Generic, TypeVar
 
 import protocols
 from meshd.base.waits import REAL_TIME, Pace
@@ -18,8 +17,6 @@ from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
-T = TypeVar("T")
-
 JOB_PORT = "job"
 """The mesh port to which job protocol messages are addressed."""
 
@@ -33,7 +30,7 @@ ANSWERS_MAX = 4_096
 """Maximum number of replies remembered to suppress duplicates. The oldest is evicted first."""
 
 
-class Messenger(Generic[T]):
+class Messenger[T]:
     """Builds the effects that send the messages of one protocol for one component of a node.
 
     Args:

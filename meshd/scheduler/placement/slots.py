@@ -13,15 +13,13 @@ from dataclasses import dataclass, replace
 from itertools import chain, takewhile
 from math import inf
 from operator import attrgetter
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from meshd.scheduler.placement.overload import Demand, worth_serving
 from meshd.scheduler.placement.slot_plan import ONE_SLOT, Size, SlotPlan, total_size
 from protocols.bounds import BID_SLOTS_MAX
 from protocols.jobspec import STOP_GRACE_S
 from protocols.types import MINUTE, SECOND, Duration, Instant
-
-Key = TypeVar("Key", bound=Hashable)
 
 HOLDS_MAX = 1_024
 """Maximum number of slot reservations for probes. Further probes are declined as "holds-full"."""
@@ -122,7 +120,7 @@ class _Hold(NamedTuple):
     size: Size
 
 
-class SlotSchedule(Generic[Key]):
+class SlotSchedule[Key: Hashable]:
     """Queues a node's tasks and decides which of them start in its slots.
 
     Among the tasks whose inputs are ready, the highest priority starts first. Ties go to pipeline
@@ -649,7 +647,7 @@ def _urgency(task: SlotTask) -> tuple[float, ...]:
     return -task.priority, promised_at, task.begins_at is None, task.is_first
 
 
-def _next_in_turn(
+def _next_in_turn[Key: Hashable](
     ready: Mapping[Key, SlotTask],
     running: Iterable[SlotTask],
     owner_of: Callable[[SlotTask], Hashable],
@@ -664,7 +662,7 @@ def _next_in_turn(
     return min(ready, key=lambda key: (busy[owners[key]], max(most, turns.get(owners[key], 0))))
 
 
-def displaced_by(task: SlotTask, waiting: Mapping[Key, SlotTask]) -> Key | None:
+def displaced_by[Key: Hashable](task: SlotTask, waiting: Mapping[Key, SlotTask]) -> Key | None:
     """Return the task that must leave a full queue for a new `task`, or None if none must.
 
     It is the newest task of the lowest priority, from the tenant and then the user that have most

@@ -77,7 +77,8 @@ class SpacecraftTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def spacecraft(self) -> Spacecraft:
         """Return the spacecraft that the table describes, named "custom" if it has no name."""
-        values = msgspec.structs.asdict(self) | {"name": self.name or "custom"}
+        values = msgspec.structs.asdict(self)
+        values["name"] = self.name or "custom"
         for key in ("lamp_period", "lamp_night"):
             values[f"{key}_ns"] = round(values.pop(f"{key}_s") * SECOND)
         return Spacecraft(**values)

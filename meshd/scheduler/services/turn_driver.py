@@ -15,7 +15,6 @@ from __future__ import annotations
 import dataclasses
 from abc import ABC, abstractmethod
 from functools import partial
-from typing import Generic, TypeVar
 
 import msgspec
 from msgspec import msgpack
@@ -70,10 +69,8 @@ FAILURE_BACKOFF = Backoff(SECOND, MINUTE)
 DEADLINE_MARGIN_S = 30.0
 """Least time by which a turn's job outlasts its run, since a missed deadline blames no request."""
 
-Driven = TypeVar("Driven", bound=Service)
 
-
-class TurnDriver(ABC, Generic[Driven]):
+class TurnDriver[Driven: Service](ABC):
     """Submits the turns of services as jobs. A subclass decides how their states are stored."""
 
     def __init__(self, context: NodeContext, scheduler: Scheduler, trust: Trust) -> None:

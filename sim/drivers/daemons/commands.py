@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar, Union, get_args
+from typing import Any, Protocol, TypeAlias, Union, get_args
 
 import msgspec
 
@@ -17,8 +17,6 @@ from sim.engine.requests import Answer, ClientRequest
 from sim.outcomes.samples import NodeSnapshot
 from sim.scenario.actions import Calm, Disturb, Publish, Submit
 
-A = TypeVar("A")
-
 
 class SendReply(msgspec.Struct, frozen=True):
     """The reply to `SendPacket`: when the source got the packet, and its router's prediction.
@@ -31,14 +29,14 @@ class SendReply(msgspec.Struct, frozen=True):
     predicted_path: tuple[NodeId, ...]
 
 
-class Command(msgspec.Struct, Generic[A], frozen=True, tag=True):
+class Command[A](msgspec.Struct, frozen=True, tag=True):
     """The base class of commands to a group of daemons. The type parameter is the reply's type."""
 
 
 class DaemonGroup(Protocol):
     """A set of daemons, in this process or another, on which commands can be executed."""
 
-    async def execute(self, command: Command[A]) -> A: ...
+    async def execute[A](self, command: Command[A]) -> A: ...
 
 
 class StartDaemons(Command[tuple[str, ...]], frozen=True):

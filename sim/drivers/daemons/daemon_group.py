@@ -39,7 +39,6 @@ from protocols.packet_labels import PacketLabel
 from protocols.record import Record
 from protocols.types import SECOND, Cid, Duration, Instant, PacketId
 from sim.drivers.daemons.commands import (
-    A,
     AwaitAnswer,
     Command,
     GetCounters,
@@ -155,7 +154,7 @@ class LocalDaemonGroup:
     def now(self) -> Instant:
         return self._environment.clock.now()
 
-    async def execute(self, command: Command[A]) -> A:
+    async def execute[A](self, command: Command[A]) -> A:
         """Execute a command and return its reply. The commands in the table do not block."""
         answer: object = None
         if isinstance(command, StartDaemons):

@@ -20,7 +20,6 @@ from protocols.forward import PacketIds
 from protocols.packet_labels import PacketLabel
 from protocols.types import Instant, JobId, NodeId, PacketId
 from sim.drivers.daemons.commands import (
-    A,
     Command,
     DaemonGroup,
     GetCounters,
@@ -436,7 +435,7 @@ class DaemonMesh(ABC):
             groups.setdefault(self._number[name] % len(self.groups), []).append(name)
         return [(self.groups[at], tuple(groups[at])) for at in sorted(groups)]
 
-    async def _execute_all(self, requests: list[tuple[DaemonGroup, Command[A]]]) -> list[A]:
+    async def _execute_all[A](self, requests: list[tuple[DaemonGroup, Command[A]]]) -> list[A]:
         """Execute (group, command) pairs concurrently, and return the replies in the same order."""
         if len(requests) == 1:
             host, command = requests[0]

@@ -452,7 +452,7 @@ class FixedPlan(ContactPlanner):
 
     async def ahead(
         self, source: PlanSource | None, clock: ClockPort
-    ) -> AsyncGenerator[ContactPlan, None]:
+    ) -> AsyncGenerator[ContactPlan]:
         if self.plan is not None:
             yield self.plan
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import msgspec
 import trio
@@ -15,8 +15,6 @@ from protocols.types import Instant
 from sim.drivers.daemons.commands import AnyCommand
 from sim.outcomes.client_work import ClientWork
 from sim.scenario.schema import Scenario
-
-M = TypeVar("M")
 
 LENGTH_BYTES = 4
 """Size of the big-endian length prefix of each message."""
@@ -98,7 +96,7 @@ ToProcess: TypeAlias = ProcessSetup | CommandRequest
 FromProcess: TypeAlias = CommandReply | CommandError | DaemonNotification
 
 
-class ProcessChannel(Generic[M]):
+class ProcessChannel[M]:
     """A bidirectional channel of msgpack messages, each with a 4-byte length prefix.
 
     Incoming messages are decoded as the union type `kind`. Any struct can be sent.

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequenc
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from subprocess import PIPE
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 import msgspec
 import trio
@@ -28,7 +28,7 @@ from meshd.demo.fleet import HeldClock
 from meshd.host.adapters.processes import usable_cores
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, PacketId
-from sim.drivers.daemons.commands import A, Command, ReportNote, StartClock, reply_type
+from sim.drivers.daemons.commands import Command, ReportNote, StartClock, reply_type
 from sim.drivers.daemons.daemon_group import NotificationCallback
 from sim.drivers.daemons.daemon_mesh import DaemonMesh
 from sim.drivers.daemons.process_channel import (
@@ -62,8 +62,6 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import affected_nodes, as_names
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
-
-T = TypeVar("T")
 
 LATENESS_MAX_NS = 20 * SECOND
 """Maximum mission time by which a run may fall behind its schedule before it is aborted.
@@ -122,7 +120,7 @@ class RemoteDaemonGroup:
         self._requests = 0
         self._waiting: dict[int, tuple[trio.Event, list[CommandReply | CommandError]]] = {}
 
-    async def execute(self, command: Command[A]) -> A:
+    async def execute[A](self, command: Command[A]) -> A:
         """Send a command to the process and return its reply.
 
         Raises:
@@ -309,7 +307,7 @@ async def _start(name: str, on_notification: NotificationCallback) -> RemoteDaem
     return RemoteDaemonGroup(name, process, log, on_notification)
 
 
-def run_mesh(
+def run_mesh[T](
     scenario: Scenario,
     setting: Topology,
     seed: int,

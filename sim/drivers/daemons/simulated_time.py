@@ -8,7 +8,7 @@ same as in `meshd up`. The clock, connections, keys and random numbers are simul
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from msgspec.structs import replace
@@ -27,8 +27,6 @@ from sim.engine.trace import Trace, TraceSink
 from sim.outcomes.outcome import Outcome
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
-
-T = TypeVar("T")
 
 
 class SimulatedMesh(DaemonMesh):
@@ -100,7 +98,7 @@ class _TraceJournal:
         self._trace.add_effects(self._now, self._index, effects)
 
 
-def run_mesh(
+def run_mesh[T](
     scenario: Scenario,
     setting: Topology,
     seed: int,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from copy import copy
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import msgspec
 
@@ -105,8 +105,6 @@ from sim.world_options import WorldOptions
 if TYPE_CHECKING:
     from sim.drivers.heap.application_users import ApplicationUsers
     from sim.drivers.programs.application_world import WorldApplications
-
-T = TypeVar("T")
 
 
 class NodeMesh:
@@ -466,7 +464,7 @@ def _hash_of(packets: tuple[PacketOutcome, ...]) -> str:
     return hashlib.blake2b(msgspec.msgpack.encode(packets), digest_size=16).hexdigest()
 
 
-def run_mesh(
+def run_mesh[T](
     scenario: Scenario,
     setting: Topology,
     seed: int,

@@ -80,7 +80,7 @@ def _rounds_clock(function: CodeType) -> bool:
     """Return whether a function takes the remainder of a clock's reading, or rounds one."""
     try:
         nodes = list(ast.walk(ast.parse(textwrap.dedent(inspect.getsource(function)))))
-    except (OSError, SyntaxError):  # It has no file, or is a lambda in a longer statement.
+    except OSError, SyntaxError:  # It has no file, or is a lambda in a longer statement.
         return False
     readings: set[str] = set()
     for node in nodes:

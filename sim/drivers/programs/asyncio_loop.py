@@ -16,7 +16,7 @@ from concurrent.futures import Executor
 from functools import partial
 from itertools import count
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet, WeakValueDictionary
 
 import outcome
@@ -40,8 +40,6 @@ else:
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
 
-T = TypeVar("T")
-
 
 class LoopOwner(Protocol):
     """The run of the program that a `ProgramLoop` belongs to."""
@@ -54,7 +52,7 @@ class LoopOwner(Protocol):
     def check_descriptor(self, descriptor: int) -> bool: ...
     def unwind_threads(self) -> None: ...
     def watch_asyncio(self) -> None: ...
-    async def in_thread(self, work: Callable[[], T], executor: Executor | None) -> T: ...
+    async def in_thread[T](self, work: Callable[[], T], executor: Executor | None) -> T: ...
 
 
 class ProgramLoop(_BaseLoop):  # type: ignore[misc]
@@ -73,7 +71,7 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
 
     # --- for the program's run ------------------------------------------------------------------
 
-    async def run(self, program: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, program: Coroutine[Any, Any, T]) -> T:
         """Do what `asyncio.run` does. If trio cancels this, the tasks' cleanup gets no time."""
         main = self.main = self.create_task(program)
         try:
@@ -87,7 +85,7 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
                 main.result()  # An error of the cleanup takes the place of trio's cancellation.
         return main.result()
 
-    def start_in_trio(self, function: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
+    def start_in_trio[T](self, function: Callable[[], Awaitable[T]]) -> asyncio.Future[T]:
         """Return a future for a new trio task. Cancelling the future cancels the task."""
         future: asyncio.Future[T] = self.create_future()
         scope = trio.CancelScope()
@@ -196,7 +194,7 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
         self._write_to_self()
         return handle
 
-    def create_task(self, coro: Coroutine[Any, Any, T], **keys: Any) -> asyncio.Task[T]:
+    def create_task[T](self, coro: Coroutine[Any, Any, T], **keys: Any) -> asyncio.Task[T]:
         number = next(self._numbers)
         if (context := keys.get("context")) is not None and CURRENT_RUN not in context:
             for variable in (CURRENT_RUN, IS_IN_PROGRAM):  # Or the task would see the real clock.
@@ -244,7 +242,7 @@ class ProgramLoop(_BaseLoop):  # type: ignore[misc]
         return transport
 
 
-class _NumberedTask(asyncio.Task[T]):
+class _NumberedTask[T](asyncio.Task[T]):
     """A task whose place in a set, such as those of `asyncio.wait`, is the same in every run."""
 
     def __init__(self, number: int, coro: Coroutine[Any, Any, T], **keys: Any) -> None:

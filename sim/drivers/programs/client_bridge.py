@@ -16,7 +16,7 @@ from http.client import HTTPConnection
 from importlib import metadata
 from pathlib import Path
 from random import Random
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 import outcome
@@ -41,8 +41,6 @@ from sim.engine.host import Host
 from sim.engine.random_streams import random_stream
 from sim.scenario.errors import ScenarioError, Unsupported
 
-T = TypeVar("T")
-
 _client_threads: WeakKeyDictionary[WorldApplications, threading.Thread] = WeakKeyDictionary()
 """The thread that first used a blocking client of each simulation. No other thread may."""
 
@@ -50,7 +48,7 @@ _client_threads: WeakKeyDictionary[WorldApplications, threading.Thread] = WeakKe
 class Advance(Protocol):
     """A function that runs a simulation until a trio function has ended, and returns its result."""
 
-    def __call__(self, task: Callable[[], Awaitable[T]], /) -> T: ...
+    def __call__[T](self, task: Callable[[], Awaitable[T]], /) -> T: ...
 
 
 class SimulatedMachine(ClientMachine):
@@ -131,7 +129,7 @@ class SimulatedMachine(ClientMachine):
     def classify(self, error: MeshError) -> MeshError:
         return Unsupported(error.message) if error.code == "unsupported-action" else error
 
-    async def run_blocking(self, call: Callable[[], T]) -> T:
+    async def run_blocking[T](self, call: Callable[[], T]) -> T:
         if not self._is_in_simulation():
             raise Unsupported(
                 f"the `AsyncMesh` of the simulated node {self.name} works only in a program that "
@@ -142,7 +140,7 @@ class SimulatedMachine(ClientMachine):
         await trio.lowlevel.checkpoint_if_cancelled()
         return await self._shared.client_threads.run(call)
 
-    def wait(self, task: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, task: Callable[[], Awaitable[T]]) -> T:
         """Block while a trio function runs in the simulation, and return its result.
 
         Raises:
@@ -168,7 +166,7 @@ class SimulatedMachine(ClientMachine):
         self.raise_if_stopped()
         try:
             result = self._advance(lambda: outcome.acapture(task))
-        except (ScenarioError, Unsupported):
+        except ScenarioError, Unsupported:
             raise
         except Exception as error:
             # The client would take a program's `TimeoutError` or `NotFound` for its own request's.
@@ -202,5 +200,5 @@ def _is_installed(text: str) -> bool:
         if wanted.marker and not wanted.marker.evaluate():
             return True
         return wanted.specifier.contains(metadata.version(wanted.name), prereleases=True)
-    except (InvalidRequirement, metadata.PackageNotFoundError):
+    except InvalidRequirement, metadata.PackageNotFoundError:
         return False

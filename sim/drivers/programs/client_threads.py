@@ -7,14 +7,12 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 import outcome
 import trio
 
 from meshd.client.machine import CallCancelled
-
-T = TypeVar("T")
 
 IDLE_THREADS_MAX = 64
 """Maximum number of threads that are kept for later calls. Any number may be in a call."""
@@ -29,7 +27,7 @@ class ClientThreads:
     def __init__(self) -> None:
         self._idle: list[LockstepThread] = []
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """Make a blocking call in a free thread, and return its result."""
         thread = self._idle.pop() if self._idle else LockstepThread()
         ending = await thread.run(call)
@@ -56,7 +54,7 @@ class LockstepThread:
         self._thread = threading.Thread(target=self._serve, name="simulated client", daemon=True)
         Context().run(self._thread.start)  # It is not a thread of the program's own.
 
-    async def run(self, call: Callable[[], T]) -> outcome.Outcome[T]:
+    async def run[T](self, call: Callable[[], T]) -> outcome.Outcome[T]:
         """Make a call in the thread, and await whatever it passes to `wait`.
 
         A call that waits for nothing still lets other tasks run.
@@ -77,7 +75,7 @@ class LockstepThread:
         ending: outcome.Outcome[T] = message
         return ending
 
-    def wait(self, task: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, task: Callable[[], Awaitable[T]]) -> T:
         """Block the thread while its task awaits a function, and return the result."""
         self._to_task.put(task)
         answer: outcome.Outcome[T] | None = self._to_thread.get()

@@ -10,7 +10,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from http.client import HTTPConnection, IncompleteRead, RemoteDisconnected
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 from urllib.parse import unquote
 
 import trio
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
     from starlette.types import ASGIApp, Message, Scope
 
-T = TypeVar("T")
 
 REQUEST_S = 0.001
 """Simulated time that a request takes. Without it, a loop that polls would stop the clock."""
@@ -35,7 +34,7 @@ UNREAD_BYTES_MAX = 1 << 18
 class HandlerLoop(Protocol):
     """The trio run of the handlers, as a blocking client uses it."""
 
-    def wait(self, task: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, task: Callable[[], Awaitable[T]]) -> T:
         """Block while a trio function runs, and return its result."""
 
     def start_handler(self, exchange: DirectExchange) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
@@ -24,8 +23,6 @@ from meshd.daemon.driver import STORE_TIMEOUT_S, Driver, Observed
 from protocols.types import SECOND
 from sim.engine.host import Host
 from sim.world import World
-
-T = TypeVar("T")
 
 FIRST_REQUEST = 1 << 40
 """The first id of a handler's requests. Those of the scenario count from 0."""
@@ -115,7 +112,7 @@ class _HostDiskWatch(DiskWatch):
         super().__init__(driver.post, driver.report)
         self._host = host
 
-    async def unless_stalled(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def unless_stalled[T](self, work: Callable[[], Awaitable[T]]) -> T:
         sickness = self._host.disk.sickness
         if sickness is not None and sickness.hangs:
             has_answered = trio.Event()

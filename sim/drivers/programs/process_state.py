@@ -12,12 +12,10 @@ import sys
 from collections.abc import Callable, Mapping, MutableMapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TextIO, TypeVar
+from typing import Any, TextIO
 
 from meshd.base.resident_variables import LIBRARY_VARIABLE
 from sim.drivers.programs.sent_modules import RequiredLibraries, SentModules
-
-T = TypeVar("T")
 
 _NEVER_INHERITED = ("PYTHONPATH", LIBRARY_VARIABLE)
 """The test's variables that a program does not see, because they would change the code it runs."""
@@ -136,7 +134,7 @@ def close_log_files(folder: Path) -> None:
                     handler.close()
 
 
-def _exchange_items(shared: MutableMapping[str, T], saved: dict[str, T | None]) -> None:
+def _exchange_items[T](shared: MutableMapping[str, T], saved: dict[str, T | None]) -> None:
     """Swap the values of the keys of `saved`, in which None stands for a missing key."""
     for key, value in saved.items():
         saved[key] = shared.get(key)

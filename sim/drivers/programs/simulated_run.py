@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, contextmanager
 from contextvars import Context, copy_context
 from functools import partial
 from types import CodeType, FrameType
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 import trio
@@ -43,7 +43,6 @@ from sim.scenario.errors import UnsupportedWait
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
 
-T = TypeVar("T")
 
 WORKER_THREADS_MAX = 40
 """Maximum number of worker threads that one program runs at once, as in a trio run of its own."""
@@ -266,7 +265,7 @@ class SimulatedRun(ProgramRun):
         on_stuck = None if self.program.has_real_clock else partial(self.refuse, ENDLESS_BLOCK)
         return WorkerThread(self.loop, self.nursery, deliver, on_stuck)
 
-    async def in_thread(self, work: Callable[[], T], executor: Executor | None) -> T:
+    async def in_thread[T](self, work: Callable[[], T], executor: Executor | None) -> T:
         """Make a blocking call in a worker thread, which a cancellation does not end."""
         if executor and not isinstance(executor, ThreadPoolExecutor):
             future = Context().run(executor.submit, work)

@@ -173,7 +173,8 @@ def _shake_hands(run: SimulatedRun, real: Any, channel: Any, *arguments: Any, **
 
 
 def _select(run: SimulatedRun, real: Any, *arguments: Any) -> Any:
-    readers, writers, exceptional, timeout_s = (*arguments, None)[:4]
+    readers, writers, exceptional = arguments[:3]
+    timeout_s = arguments[3] if arguments[3:] else None
     files = [list(readers), list(writers), list(exceptional)]
     interests = [(each, selectors.EVENT_READ) for each in files[0]]
     interests += [(each, selectors.EVENT_WRITE) for each in files[1]]
@@ -207,7 +208,7 @@ def _is_descriptor_inside(run: SimulatedRun, descriptor: int) -> bool:
     try:
         is_blocking = os.get_blocking(descriptor)
         channel = socket.socket(fileno=descriptor)
-    except (OSError, ValueError):  # It is not an open socket.
+    except OSError, ValueError:  # It is not an open socket.
         return False
     try:
         return run.loop.real_waits.ports.is_inside(channel)

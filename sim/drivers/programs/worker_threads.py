@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context, copy_context
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 import outcome
 import trio
@@ -26,7 +26,6 @@ from sim.drivers.programs.user_lines import frames_of, package_of, user_line
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
 
-T = TypeVar("T")
 
 _BLOCKING_IO = ("socket", "ssl", "selectors", "subprocess")
 """The modules in which a thread may block for any time, since it waits for no other program."""
@@ -98,7 +97,7 @@ class WorkerThread:
 
     # --- in the worker thread -------------------------------------------------------------------
 
-    def wait(self, task: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, task: Callable[[], Awaitable[T]]) -> T:
         """Block while a trio function runs, and return its result or raise `CallCancelled`."""
         result: T = self.get(partial(copy_context().run, self._start_task, task)).unwrap()
         return result

@@ -39,6 +39,7 @@ def entry_of(
     in_file = dict(zip(kind.__struct_fields__, kind.__struct_encode_fields__, strict=True))
     in_script = {key: field for field, key in in_file.items()}
     entry = {"do": str(word)}
+    value: Any
     for key, value in (*given.items(), *keys.items()):
         field = in_script.get(str(key).removesuffix("_"), key)
         if field not in in_file:

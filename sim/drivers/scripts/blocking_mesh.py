@@ -11,7 +11,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Self, overload
 
 from meshd.orbits.contacts.plan import ContactPlan
 from protocols.types import Instant
@@ -23,8 +23,6 @@ from sim.scenario.errors import ScenarioError
 if TYPE_CHECKING:
     from sim.predicted_sky import PredictedSky
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 READING_CALLS = frozenset(
     (
@@ -37,13 +35,13 @@ READING_CALLS = frozenset(
 
 
 @overload
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[ExperimentMesh, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingMesh, P], T]: ...
 
 
 @overload
-def _blocking(
+def _blocking[**P, T](
     method: Callable[Concatenate[ExperimentMesh, P], T],
 ) -> Callable[Concatenate[BlockingMesh, P], T]: ...
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
 from pathlib import PurePath
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import msgspec
 import numpy as np
@@ -46,8 +46,6 @@ from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
 from sim.scenario.schema import Scenario
 from sim.scenario.script_actions import CALLS_FILE
 from sim.scenario.times import RunTime, TimeSpan, instant_of, span_ns
-
-T = TypeVar("T")
 
 _QUEUED_ACTIONS = (Send, Ping, Post, Submit, Publish, Standing)
 """The actions that wait for their node if a script performs them before the nodes have started."""
@@ -666,7 +664,7 @@ class ExperimentMesh(MeshObserver):
         """
         try:
             number = math.nan if value is None else float(value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             message = f"cannot measure {name!r}: {reprlib.repr(value)} is not a number"
             raise ScenarioError(message) from None
         self._runner.measure(str(name), number, calling_line())
@@ -696,7 +694,7 @@ class ExperimentMesh(MeshObserver):
             try:
                 at, value = point
                 curve.append((instant_of(at, self._mesh.start), float(value)))
-            except (TypeError, ValueError, ScenarioError):
+            except TypeError, ValueError, ScenarioError:
                 problem = f"{reprlib.repr(point)} is not a pair of a time and a number"
                 raise ScenarioError(f"cannot plot {label!r}: {problem}") from None
         curve.sort(key=lambda point: point[0])
@@ -734,7 +732,7 @@ def _are_swapped(holds: object, what: object) -> bool:
     return isinstance(holds, str) and isinstance(what, bool | np.bool_)
 
 
-def _find(items: Mapping[Any, T], name: str, what: str, calls: str) -> T:
+def _find[T](items: Mapping[Any, T], name: str, what: str, calls: str) -> T:
     """Return the packet, letter or job with this id, which one of the methods `calls` returns."""
     if not isinstance(name, str) or name not in items:
         raise UnknownId(f"no {what} has the id {name!r}; pass the id that {calls} returned")

@@ -6,20 +6,17 @@ import inspect
 import reprlib
 from collections.abc import Mapping
 from functools import partial
-from typing import Generic, TypeVar
 
 from meshd.base.program_styles import is_async
 from sim.drivers.scripts.stepped_run import SteppedRun
 from sim.scenario.errors import ScenarioError
 from sim.scenario.times import TimeSpan, span_ns
 
-T = TypeVar("T")
-
 SPAWNED_NODES_MAX = 10_000
 """Maximum number of nodes in one call of `spawn`. Each needs a whole node and its handlers."""
 
 
-class Spawned(Generic[T]):
+class Spawned[T]:
     """A program that runs beside some nodes, and the values that it has returned there."""
 
     def __init__(self, run: SteppedRun, nodes: tuple[str, ...], results: Mapping[str, T]) -> None:

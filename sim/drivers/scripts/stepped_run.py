@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from meshd.core.roster import forget_statements
 from meshd.host.workers.sandbox.shares import DEFAULT_SANDBOX, SandboxSettings
@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from sim.drivers.programs.program_run import NodeProgram
 
 __tracebackhide__ = True  # pytest then shows a user's frames without these between them.
-
-T = TypeVar("T")
 
 
 class CallPort(Protocol):
@@ -96,7 +94,7 @@ class SteppedRun(ScenarioRunner, ABC):
     def _on_program_result(self) -> None:
         """Wake `run_until_true`, under a driver that does not test its condition at each event."""
 
-    def spawn(
+    def spawn[T](
         self,
         name: str,
         program: Callable[..., Any],
@@ -270,13 +268,13 @@ class HeapRun(SteppedRun):
             self._machines[name] = SimulatedMachine(applications, host, self._wait_for)
         return self._machines[name]
 
-    def _wait_for(self, task: Callable[[], Awaitable[T]]) -> T:
+    def _wait_for[T](self, task: Callable[[], Awaitable[T]]) -> T:
         """Advance until a trio task of a blocking client has ended, and return its result."""
         result: Future[T] = Future()
         self.change(partial(self._run_task, task, result))
         return result.result()
 
-    async def _run_task(self, task: Callable[[], Awaitable[T]], result: Future[T]) -> None:
+    async def _run_task[T](self, task: Callable[[], Awaitable[T]], result: Future[T]) -> None:
         import trio
 
         scope = trio.CancelScope()

@@ -70,7 +70,7 @@ class Stepper:
                 return self._call_in_thread(function)
 
     @types.coroutine
-    def move_to_own_thread(self) -> Generator[None, None, None]:
+    def move_to_own_thread(self) -> Generator[None]:
         """Continue the call that awaits this, and make all later calls, in the mesh's thread."""
         if self._thread is None:
             yield

@@ -117,4 +117,4 @@ def _bytes_by(edges_s: FloatArray, legs: Sequence[Leg], start: Instant) -> Float
     for leg in legs:
         period_s = np.array([leg.begin - start, leg.finish - start]) / SECOND
         steps_bps[np.searchsorted(edges_s, period_s)] += (leg.rate_bps, -leg.rate_bps)
-    return np.append(0.0, np.cumsum(np.cumsum(steps_bps)[:-1] * np.diff(edges_s))) / 8
+    return np.append(0.0, np.cumsum(np.cumsum(steps_bps)[:-1] * np.diff(edges_s)) / 8)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import multiprocessing
 import os
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -142,7 +141,6 @@ print(run_job(work, [Row(2)]))
 """A script with annotations that only Python 3.14 accepts, since it evaluates them on demand."""
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14")
 def test_deferred_annotations_travel(home: Path, tmp_path: Path) -> None:
     expected = printed(DEFERRED_ANNOTATIONS, tmp_path, None)
     assert len(expected) == 2

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import CancelledError
 from fractions import Fraction
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -65,6 +66,14 @@ def test_snapshots_keep_types_and_refuse_what_needs_the_full_pickler() -> None:
 
 @pytest.mark.long
 class TestOnOnePool:
+    def test_a_buffer_size_bounds_what_is_taken_from_an_endless_iterable(
+        self, pool: MeshExecutor
+    ) -> None:
+        numbers = count()
+        results = pool.map(abs, numbers, buffersize=3)
+        assert [next(results) for _ in range(5)] == [0, 1, 2, 3, 4]
+        assert next(numbers) == 5 + 3
+
     @pytest.mark.parametrize("chunksize", [1, 700])
     def test_mixed_items_and_results_keep_their_order(
         self, pool: MeshExecutor, chunksize: int

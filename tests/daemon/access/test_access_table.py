@@ -161,7 +161,6 @@ async def arguments(shared: SharedDaemon, request: str, route: dict, document: d
 
 
 @pytest.mark.long
-@pytest.mark.tokens
 async def test_every_route_answers_each_caller_as_its_row_says(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     tokens = await tokens_of(shared)
@@ -181,7 +180,6 @@ async def test_every_route_answers_each_caller_as_its_row_says(fast_group) -> No
 
 
 @pytest.mark.long
-@pytest.mark.tokens
 async def test_every_client_request_answers_each_caller_as_its_row_says(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     daemon = shared.daemon

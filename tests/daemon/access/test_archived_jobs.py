@@ -13,7 +13,6 @@ fast_group = operator_meshes.fast_group
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.tokens
 async def test_requests_find_an_archived_job(fast_group, monkeypatch) -> None:
     monkeypatch.setattr(archive, "RECENT_JOBS_MAX", 2)
     shared = await SharedDaemon(fast_group).start()

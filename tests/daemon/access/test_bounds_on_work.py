@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import biscuit_auth
 import msgspec
 import pytest
 import trio
 
 from meshd.daemon.access.owners import USERS_FILE
-from meshd.daemon.api.auth import CapabilityBounds, attenuate, biscuits
+from meshd.daemon.api.auth import CapabilityBounds, attenuate
 from protocols.client import Permit, Status, Submit
 from protocols.jobspec import JobSpec, RegionSpec
 from tests.daemon import operator_meshes
@@ -18,7 +19,7 @@ from tests.host.adapters.client_harness import chunks
 
 fast_group = operator_meshes.fast_group
 
-pytestmark = [pytest.mark.long, pytest.mark.tokens]
+pytestmark = pytest.mark.long
 
 REFUSED = "capability-refused"
 
@@ -48,8 +49,8 @@ async def test_each_bound_refuses_each_way_of_starting_work(fast_group) -> None:
 
 def earlier_token(shared: SharedDaemon, code: str) -> str:
     """Sign Datalog as the releases up to 0.5.0 wrote it."""
-    key = biscuits.PrivateKey.from_bytes(shared.ours.seed(), biscuits.Algorithm.Ed25519)
-    return biscuits.BiscuitBuilder(code).build(key).to_base64()
+    key = biscuit_auth.PrivateKey.from_bytes(shared.ours.seed(), biscuit_auth.Algorithm.Ed25519)
+    return biscuit_auth.BiscuitBuilder(code).build(key).to_base64()
 
 
 async def test_a_later_stage_must_be_of_an_allowed_kind(fast_group) -> None:

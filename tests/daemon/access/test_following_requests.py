@@ -13,7 +13,7 @@ from tests.daemon.conftest import until
 
 fast_group = operator_meshes.fast_group
 
-pytestmark = [pytest.mark.long, pytest.mark.tokens]
+pytestmark = pytest.mark.long
 
 AFTER = {"outputs_of": {"job": "first"}}
 

@@ -16,7 +16,6 @@ fast_group = operator_meshes.fast_group
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 
-@pytest.mark.tokens
 async def test_neither_another_user_nor_another_operator_reaches_a_service(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     trusted = (shared.ours, shared.theirs)

@@ -29,7 +29,6 @@ async def upload(shared: SharedDaemon, name: str, data: bytes = b"x") -> str:
 
 
 @pytest.mark.parametrize("chosen_id", ["cut", None])
-@pytest.mark.tokens
 async def test_nobody_publishes_inside_the_folder_of_another_job(fast_group, chosen_id) -> None:
     shared = await SharedDaemon(fast_group).start()
     alice = shared.token("work")

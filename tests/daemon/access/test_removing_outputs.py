@@ -25,7 +25,6 @@ async def leave_outputs(shared: SharedDaemon) -> str:
     return identity
 
 
-@pytest.mark.tokens
 async def test_a_user_cannot_force_the_removal_of_outputs_without_a_record(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     job = await leave_outputs(shared)
@@ -38,7 +37,6 @@ async def test_a_user_cannot_force_the_removal_of_outputs_without_a_record(fast_
 
 
 @pytest.mark.parametrize("operator", ["ours", "theirs"])
-@pytest.mark.tokens
 async def test_a_holder_removes_outputs_only_for_its_own_operator(fast_group, operator) -> None:
     shared = await SharedDaemon(fast_group).start()
     job = await leave_outputs(shared)

@@ -39,7 +39,6 @@ def test_a_program_whose_other_jobs_need_no_token_is_refused() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.tokens
 async def test_a_user_without_manage_can_neither_submit_nor_retry(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     manager = shared.token("manage")

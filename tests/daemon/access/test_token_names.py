@@ -8,8 +8,6 @@ from meshd.host.adapters.address import node_id_of
 from protocols.errors import InputError
 from protocols.types import HOUR
 
-pytestmark = pytest.mark.tokens
-
 SEED = bytes(32)
 BOUNDS = CapabilityBounds(until=HOUR)
 

@@ -29,7 +29,6 @@ async def complete(shared: SharedDaemon, token: str, name: str, **spec) -> None:
     await until(lambda: shared.daemon.api.jobs.get(name).status == "completed")
 
 
-@pytest.mark.tokens
 async def test_listings_show_a_user_only_their_own_after_a_restart(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     alice = shared.token("work", label="alice")
@@ -51,7 +50,6 @@ async def test_listings_show_a_user_only_their_own_after_a_restart(fast_group) -
         assert await shared.outcome(namesake, way, f"secret-{way}") == REFUSED
 
 
-@pytest.mark.tokens
 async def test_tidying_up_spares_the_results_of_others(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     alice, bob = shared.token("work"), shared.token("work")
@@ -64,7 +62,6 @@ async def test_tidying_up_spares_the_results_of_others(fast_group) -> None:
         assert [row["job"] for row in answer.json()] == [removed]
 
 
-@pytest.mark.tokens
 async def test_a_name_that_is_used_again_belongs_to_its_new_user(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     alice, manager = shared.token("work"), shared.token("manage")
@@ -78,7 +75,6 @@ async def test_a_name_that_is_used_again_belongs_to_its_new_user(fast_group) -> 
     assert code_of(await shared.ask(alice, "POST", "/services/one/stop")) == REFUSED
 
 
-@pytest.mark.tokens
 async def test_a_user_neither_replaces_nor_removes_the_files_of_others(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     alice, bob = shared.token("work"), shared.token("work")
@@ -90,7 +86,6 @@ async def test_a_user_neither_replaces_nor_removes_the_files_of_others(fast_grou
     assert code_of(await shared.ask(bob, "POST", "/standing", body)) == REFUSED
 
 
-@pytest.mark.tokens
 async def test_a_sink_gives_a_result_only_to_its_user(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     sink = await member(fast_group, "b", shared.ours)
@@ -102,7 +97,6 @@ async def test_a_sink_gives_a_result_only_to_its_user(fast_group) -> None:
     assert (await ask(sink, Permit(shared.token("work")), Result("far"))).code == REFUSED
 
 
-@pytest.mark.tokens
 async def test_a_client_reads_its_job_without_a_token_until_that_is_revoked(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     token = shared.token("submit", "put")
@@ -117,7 +111,6 @@ async def test_a_client_reads_its_job_without_a_token_until_that_is_revoked(fast
     assert (await ask(shared.daemon, Status("one"), peer="other")).job == "one"
 
 
-@pytest.mark.tokens
 async def test_a_revocation_ends_an_open_executor(fast_group, monkeypatch) -> None:
     monkeypatch.setattr(server, "RECHECK_S", 0.05)
     shared = await SharedDaemon(fast_group).start()
@@ -130,7 +123,6 @@ async def test_a_revocation_ends_an_open_executor(fast_group, monkeypatch) -> No
         await until(lambda: not any(each.is_running for each in executors().values()))
 
 
-@pytest.mark.tokens
 async def test_an_accepted_operator_cannot_pose_as_one_of_our_users(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start(accept_tokens=("theirs",))
     alice = shared.token("work")
@@ -142,7 +134,6 @@ async def test_an_accepted_operator_cannot_pose_as_one_of_our_users(fast_group) 
         await shared.restart(accept_tokens=("typo",))
 
 
-@pytest.mark.tokens
 async def test_a_service_leaves_the_jobs_alone_that_are_named_like_its_turns(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     alice, bob = shared.token("work"), shared.token("work")
@@ -159,7 +150,6 @@ async def test_a_service_leaves_the_jobs_alone_that_are_named_like_its_turns(fas
     assert await shared.outcome(alice, "served", "report") == REFUSED
 
 
-@pytest.mark.tokens
 async def test_seeing_all_work_does_not_allow_changing_it(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     await complete(shared, shared.token("work"), "hers")
@@ -169,7 +159,6 @@ async def test_seeing_all_work_does_not_allow_changing_it(fast_group) -> None:
     assert code_of(await shared.ask(token, "GET", "/jobs/hers")) == "ok"
 
 
-@pytest.mark.tokens
 async def test_every_spelling_of_a_model_belongs_to_its_user(fast_group) -> None:
     shared = await SharedDaemon(fast_group).start()
     alice, bob = shared.token("work"), shared.token("work")
@@ -188,7 +177,6 @@ def test_the_oldest_names_are_forgotten_at_the_limit(tmp_path, monkeypatch) -> N
     assert list(map(known.name_of, "abc")) == [None, "B", "C"]
 
 
-@pytest.mark.tokens
 async def test_the_list_of_files_shows_a_user_only_the_listings_of_their_own_jobs(fast_group):
     shared = await SharedDaemon(fast_group).start()
     alice, bob = shared.token("work"), shared.token("work")
@@ -198,7 +186,6 @@ async def test_the_list_of_files_shows_a_user_only_the_listings_of_their_own_job
         assert (job["status"], len(job["outputs"])) == shown
 
 
-@pytest.mark.tokens
 async def test_a_user_reuses_only_their_own_jobs(fast_group):
     shared = await SharedDaemon(fast_group).start()
     alice = shared.token("work")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import biscuit_auth
 import pytest
 
 from meshd.daemon.api import auth as capabilities
@@ -9,8 +10,6 @@ from meshd.daemon.api.auth import AccessRequest, Capability, CapabilityBounds, a
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, SECOND, NodeId
 from tests.daemon.api.capability_checks import ACME, CLIENT, OTHER_SEED, RIVAL, SEED, T0, code
-
-pytestmark = pytest.mark.tokens
 
 THIEF = NodeId("12D3KooWThief")
 """Peer id of a client that presents another client's capability."""
@@ -69,16 +68,12 @@ def test_narrowing_never_widens() -> None:
     )
     assert code(token, SUBMIT, 2) == "ok"
     assert code(token, SUBMIT, 3) == "capability-refused"
-    key = capabilities.biscuits.PublicKey.from_bytes(
-        capabilities.public_key_of(ACME), capabilities.biscuits.Algorithm.Ed25519
+    key = biscuit_auth.PublicKey.from_bytes(
+        capabilities.public_key_of(ACME), biscuit_auth.Algorithm.Ed25519
     )
-    forged = capabilities.biscuits.Biscuit.from_base64(
+    forged = biscuit_auth.Biscuit.from_base64(
         grant(SEED, CapabilityBounds(kinds=("wasm",))), key
-    ).append(
-        capabilities.biscuits.BlockBuilder(
-            'kind("wasm"); right("all"); time(2000-01-01T00:00:00Z);'
-        )
-    )
+    ).append(biscuit_auth.BlockBuilder('kind("wasm"); right("all"); time(2000-01-01T00:00:00Z);'))
     assert code(forged.to_base64(), SUBMIT) == "capability-refused"
 
 
@@ -112,13 +107,13 @@ def test_a_check_over_its_time_limit_refuses(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_token_with_costly_rules_is_refused() -> None:
-    key = capabilities.biscuits.PublicKey.from_bytes(
-        capabilities.public_key_of(ACME), capabilities.biscuits.Algorithm.Ed25519
+    key = biscuit_auth.PublicKey.from_bytes(
+        capabilities.public_key_of(ACME), biscuit_auth.Algorithm.Ed25519
     )
     facts = "".join(f"n({k});" for k in range(200))
     rules = "pair($a, $b) <- n($a), n($b);"
-    bomb = capabilities.biscuits.Biscuit.from_base64(grant(SEED, WIDE), key).append(
-        capabilities.biscuits.BlockBuilder(facts + rules)
+    bomb = biscuit_auth.Biscuit.from_base64(grant(SEED, WIDE), key).append(
+        biscuit_auth.BlockBuilder(facts + rules)
     )
     assert code(bomb.to_base64(), SUBMIT) == "capability-refused"
 
@@ -146,8 +141,6 @@ def test_a_bound_that_cannot_be_enforced_is_refused(rights, bounds) -> None:
 
 def test_a_holder_changes_neither_user_nor_name_nor_rights() -> None:
     original = Capability.read(grant(SEED, WIDE, ("work",)), (ACME,))
-    facts = capabilities.biscuits.BlockBuilder(
-        f'user("{"0" * 16}"); label("root"); right("manage");'
-    )
+    facts = biscuit_auth.BlockBuilder(f'user("{"0" * 16}"); label("root"); right("manage");')
     forged = Capability.read(original._token.append(facts).to_base64(), (ACME,))
     assert (forged.user, forged.label, forged.rights) == (original.id, "", {"work"})

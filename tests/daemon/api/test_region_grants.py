@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import biscuit_auth
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -15,8 +16,6 @@ from protocols.client import Permit
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import AreaSpec, PlacementSpec, RegionSpec
 from tests.daemon.api.capability_checks import ACME, CLIENT, SEED, T0, code
-
-pytestmark = pytest.mark.tokens
 
 EUROPE = find_region("europe")
 LONDON = find_region("London")
@@ -68,8 +67,8 @@ def test_a_holder_can_remove_regions_but_not_add_any() -> None:
     narrowed = attenuate(token, ACME, limited_to("London", "asia"))
     codes = [code(narrowed, submitting(each)) for each in (LONDON, EUROPE, find_region("asia"))]
     assert codes == ["ok", "capability-refused", "capability-refused"]
-    claim = auth.biscuits.BlockBuilder('region("", 0); operation("put");')
-    forged = auth.biscuits.Biscuit.from_base64(token, auth._public(ACME)).append(claim)
+    claim = biscuit_auth.BlockBuilder('region("", 0); operation("put");')
+    forged = biscuit_auth.Biscuit.from_base64(token, auth._public(ACME)).append(claim)
     assert code(forged.to_base64(), submitting(None)) == "capability-refused"
 
 
@@ -86,7 +85,7 @@ def test_release_0_2_0_refuses_the_capability(operation: str) -> None:
 
     def authorize(bounds: CapabilityBounds) -> None:
         token = Capability.read(grant(SEED, bounds), (ACME,))._token
-        builder = auth.biscuits.AuthorizerBuilder(
+        builder = biscuit_auth.AuthorizerBuilder(
             f'operation("{operation}"); client("c"); kind("onnx"); shards(1);'
             "time(2026-01-01T12:00:00Z); allow if operation($o), right($o);"
         )
@@ -96,7 +95,7 @@ def test_release_0_2_0_refuses_the_capability(operation: str) -> None:
         builder.build(token).authorize()
 
     authorize(CapabilityBounds())
-    with pytest.raises(auth.biscuits.AuthorizationError, match="checks_regions"):
+    with pytest.raises(biscuit_auth.AuthorizationError, match="checks_regions"):
         authorize(limited_to("europe"))
 
 

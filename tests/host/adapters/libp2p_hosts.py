@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 import trio
@@ -28,8 +28,6 @@ from tests import patience
 ANYWHERE = ("/ip4/127.0.0.1/tcp/0",)
 """A listening address on loopback, with a port that the operating system chooses."""
 
-E = TypeVar("E")
-
 
 def identity(number: int) -> Identity:
     return Identity.from_seed(bytes([number]) * 32)
@@ -49,10 +47,10 @@ class HostUnderTest:
     def node(self) -> NodeId:
         return self.links.identity.node_id
 
-    def of(self, kind: type[E]) -> list[E]:
+    def of[E](self, kind: type[E]) -> list[E]:
         return [event for event in self.events if isinstance(event, kind)]
 
-    async def event(self, kind: type[E], index: int = 0) -> E:
+    async def event[E](self, kind: type[E], index: int = 0) -> E:
         """Wait for the event of a given type with the given zero-based index, and return it."""
         await until(lambda: len(self.of(kind)) > index)
         return self.of(kind)[index]

@@ -7,8 +7,6 @@ import sys
 
 import pytest
 
-from meshd.base.distribution import missing_packages
-
 pytestmark = pytest.mark.long
 
 PROGRAM = """
@@ -32,26 +30,27 @@ def test_unused_parts_are_imported_at_their_first_use() -> None:
 
 WITH_A_SECP256K1_KEY = """
 import sys
-sys.modules.update(dict.fromkeys(sys.argv[1:]))
 import sim.drivers.daemons.simulated_transport
 from libp2p.crypto.serialization import deserialize_public_key
-from protocols.errors import MeshError
-generator = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
-for _ in range(2):
-    try:
-        print(deserialize_public_key(bytes.fromhex("08021221" + generator)).get_type().name)
-    except MeshError as error:
-        print(error.code)
-print([name for name in sys.argv[1:] if sys.modules.get(name)])
+from libp2p.peer.id import ID
+public, signature = map(bytes.fromhex, sys.argv[1:])
+key = deserialize_public_key(public)
+print(ID.from_pubkey(key), key.verify(b"meshd", signature), key.verify(b"other", signature))
+print([name for name in ("coincurve", "miniupnpc") if name in sys.modules])
 """
-"""A script that hides the packages in its arguments, reads a key twice, and lists leaked stubs."""
+"""A script that checks a signature with the key in its arguments, and lists leaked stubs."""
+
+SIGNED_BY_JS_LIBP2P = (
+    "16Uiu2HAky1peTfEQbuXN51RNBcxpbdMP8wRuwVWaZeCzffpYHFwR",
+    "080212210235529b93cfd080b260bd26de42a2a071ecfbf9acae9c92e9b6dda2f924cc2b9c",
+    "3044022030e2668eb60fe3bab7bb2e4368d78b41c578b16b9a73c8ac8502de0956d03057"
+    "0220505945d866719c490b69a1b5efe5690e30eb1d4c7629f801ef59fbc4315a6ab4",
+)
+"""A peer id and a key that @libp2p/crypto has made, and that key's signature of `meshd`."""
 
 
-@pytest.mark.parametrize("hidden", ["miniupnpc", "coincurve miniupnpc"])
-def test_only_an_absent_package_gets_a_stub_which_refuses_keys(hidden: str) -> None:
-    command = [sys.executable, "-c", WITH_A_SECP256K1_KEY, *hidden.split()]
+def test_a_secp256k1_key_of_js_libp2p_is_read_and_verifies_without_coincurve() -> None:
+    peer, *arguments = SIGNED_BY_JS_LIBP2P
+    command = [sys.executable, "-c", WITH_A_SECP256K1_KEY, *arguments]
     process = subprocess.run(command, capture_output=True, text=True, check=True)
-    is_absent = "coincurve" in hidden or "coincurve" in missing_packages()
-    outcome = "missing-package" if is_absent else "Secp256k1"
-    assert process.stdout.splitlines() == [outcome, outcome, "[]"]
-    assert process.stderr.count("Python 3.11 to 3.13") == int(is_absent)
+    assert process.stdout.splitlines() == [f"{peer} True False", "[]"]

@@ -10,13 +10,12 @@ import shutil
 import subprocess
 import tarfile
 from collections.abc import Sequence
+from compression import zstd
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
 import pytest
-
-from meshd.base.zstd import zstd
 
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
 MTIME = 1_700_000_000

@@ -8,11 +8,11 @@ import json
 import subprocess
 import sys
 import tempfile
+from compression import zstd
 from pathlib import Path
 
 import pytest
 
-from meshd.base.zstd import zstd
 from meshd.host.images import sources
 from meshd.host.images.config import DOCUMENT_BYTES_MAX, parse_config
 from meshd.host.images.read import MANIFESTS_MAX, read_image

@@ -6,7 +6,6 @@ import multiprocessing
 import os
 import socket
 from pathlib import Path
-from types import SimpleNamespace
 from urllib.error import URLError
 
 import pytest
@@ -86,7 +85,6 @@ def test_python_workers_fork_where_a_forkserver_would_get_no_socket(monkeypatch,
     context = multiprocessing.context._default_context
     monkeypatch.setattr(context, "_default_context", multiprocessing.get_context("forkserver"))
     monkeypatch.setattr(context, "_actual_context", None)
-    monkeypatch.setattr(start_method, "sys", SimpleNamespace(version_info=(3, 14)))
     if is_denied:
         monkeypatch.setattr(socket, "socket", refuse)
     start_method.fork_if_sockets_are_denied()

@@ -308,7 +308,7 @@ def test_the_sandbox_says_why_it_stops_a_32_bit_program(
     program.chmod(0o700)
     try:
         subprocess.run([program], check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("this machine runs no programs for i386")
     octal = "".join(f"\\{byte:03o}" for byte in program.read_bytes())
     script = f"printf '{octal}' > old; chmod +x old; {start}"

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import itertools
+from compression import zstd
 from dataclasses import replace
 
 import numpy as np
 import pytest
 
-from meshd.base.zstd import zstd
 from meshd.orbits.sky import Sky, sky_from_preset
 from meshd.orbits.sky.booked_passes import BookedPass
 from meshd.orbits.sky.changes import (

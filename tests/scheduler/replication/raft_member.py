@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -36,8 +36,6 @@ ROWS = {"spec": b"job"}
 
 SEALED_KEY = f"{REGISTER_KEY}/sealed"
 """The key of a further row of the register."""
-
-Message = TypeVar("Message", bound=RaftMessage)
 
 
 def nodes(names: str) -> tuple[NodeId, ...]:
@@ -197,7 +195,9 @@ def acknowledgement(held: tuple[int, int], **fields: Any) -> AppendReply:
     return replace(AppendReply(JOB, held[0], *held, 0, whole=True, behind=False), **fields)
 
 
-def sent(output: RaftOutput, kind: type[Message], to: str | None = None) -> list[Message]:
+def sent[Message: RaftMessage](
+    output: RaftOutput, kind: type[Message], to: str | None = None
+) -> list[Message]:
     """Return the messages of one kind in an output; with `to`, only those for that node."""
     return [m for node, m in output.messages if isinstance(m, kind) and to in (None, node)]
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import httpx
 import msgspec
@@ -46,8 +46,6 @@ from sim.scenario.driver_support import unsupported_reason
 from sim.scenario.schema import ContactWindow, LinkRules, NodeRules, Scenario
 from sim.scenario.topology import build_topology
 
-T = TypeVar("T")
-
 
 def a_line(**changes: object) -> Scenario:
     """Return a scenario of three nodes in a line, joined by cables with a delay of 5 ms."""
@@ -63,7 +61,7 @@ def a_line(**changes: object) -> Scenario:
     return Scenario(**{**fields, **changes})  # type: ignore[arg-type]
 
 
-def with_mesh(
+def with_mesh[T](
     scenario: Scenario, body: Callable[[SimulatedMesh], Awaitable[T]], seed: int = 1
 ) -> T:
     async def run(mesh: Mesh) -> T:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
+from compression import zstd
 from pathlib import Path
 from random import Random
 
 import pytest
 from typer.testing import CliRunner
 
-from meshd.base.zstd import zstd
 from protocols.errors import InputError
 from sim.cli import app
 from sim.engine.trace import NAME_ENTRY, Trace

@@ -2,5 +2,5 @@
 
 The caller sends this package and cloudpickle with the worker's job, so both ends always have the
 same version. On the node the package is named `meshd_worker`. It must therefore use only relative
-imports, the standard library and cloudpickle, and must work with Python 3.11 to 3.14.
+imports, the standard library and cloudpickle.
 """

@@ -1,4 +1,4 @@
-"""Turns the deferred annotations of Python 3.14 (PEP 649) into values that can be pickled.
+"""Turns the deferred annotations of Python (PEP 649) into values that can be pickled.
 
 The function that computes a class's annotations holds the whole namespace of the class. It may also
 use names that exist only under `TYPE_CHECKING`, and the annotations then travel as strings.
@@ -6,27 +6,20 @@ use names that exist only under `TYPE_CHECKING`, and the annotations then travel
 
 from __future__ import annotations
 
-import sys
-from importlib import import_module
+from annotationlib import Format, get_annotations
 from types import FunctionType
 from typing import Any
 
-IS_LAZY = sys.version_info >= (3, 14)
-"""Whether this Python defers the evaluation of annotations."""
-
 CLASS_PARTS = ("__annotate_func__", "__annotations_cache__")
 """The attributes in which a class keeps its deferred annotations."""
-
-_library: Any = import_module("annotationlib") if IS_LAZY else None
-"""The module `annotationlib`, or None before Python 3.14."""
 
 
 def annotations_of(definition: Any) -> Any:
     """Return the annotations of a class or a function, as strings if they cannot be evaluated."""
     try:
-        return _library.get_annotations(definition)
+        return get_annotations(definition)
     except Exception:  # noqa: BLE001 - an annotation is the user's code
-        return _library.get_annotations(definition, format=_library.Format.STRING)
+        return get_annotations(definition, format=Format.STRING)
 
 
 def with_annotations(function: FunctionType) -> FunctionType:
@@ -45,5 +38,5 @@ def values_of(annotate: Any) -> Any:
 
     def holder() -> None: ...
 
-    setattr(holder, "__annotate__", annotate)  # noqa: B010 - the types of Python 3.11 lack it
+    holder.__annotate__ = annotate
     return annotations_of(holder)

@@ -180,7 +180,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return {}
 
     def _reduce_callable(self, function: Any) -> Any:
-        if lazy_annotations.IS_LAZY and getattr(function, "__name__", "") == "__annotate__":
+        if getattr(function, "__name__", "") == "__annotate__":
             return definitions.make_annotate, (lazy_annotations.values_of(function),)
         if getattr(function, "__globals__", None) is vars(definitions):
             return pkgutil.resolve_name, (f"{self._package}.definitions:{function.__name__}",)
@@ -297,7 +297,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
                 methods[name] = value
             else:
                 data[name] = value
-        if lazy_annotations.IS_LAZY and (annotated := lazy_annotations.annotations_of(cls)):
+        if annotated := lazy_annotations.annotations_of(cls):
             methods["__annotations__"] = annotated
         return methods, data
 
@@ -374,8 +374,6 @@ def _reduce_new_type(_: ScriptPickler, new_type: Any) -> Any:
 
 def _reduce_forward_reference(_: ScriptPickler, reference: Any) -> Any:
     """Reduce a `typing.ForwardRef` to its text, without the namespaces that it has captured."""
-    if not lazy_annotations.IS_LAZY:
-        return NotImplemented
     options = {"module": reference.__forward_module__, "is_class": reference.__forward_is_class__}
     return functools.partial(typing.ForwardRef, **options), (reference.__forward_arg__,)
 

@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-import sys
-
-_FORKSERVER_SINCE = (3, 14)
-"""The first version of Python whose default start method is not `fork`."""
-
 
 def fork_if_sockets_are_denied() -> None:
     """Make `fork` the default start method if `forkserver` is, and could not create its socket."""
-    if sys.version_info < _FORKSERVER_SINCE:
-        return
     import multiprocessing
     import socket
 

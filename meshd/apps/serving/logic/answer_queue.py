@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX
 from protocols.errors import MeshError
 
 WAITING_ANSWERS_MAX = 256
 """Maximum number of responses of one model that wait at a daemon for their turn to run."""
 
-Ticket = TypeVar("Ticket")
 
-
-class AnswerQueue(Generic[Ticket]):
+class AnswerQueue[Ticket]:
     """The responses that were requested and have not ended. The oldest `ANSWERS_MAX` may run."""
 
     def __init__(self) -> None:

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item")
 
 
-class RequestQueue(Generic[Item]):
+class RequestQueue[Item]:
     """A queue in which flows take turns, and the items of each flow keep their order.
 
     A flow that has only one item is sparse. Such items overtake the item whose turn it is, as long

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from meshd.host.adapters.user_files import read_user_settings
 from protocols.errors import InputError
-
-T = TypeVar("T")
 
 JSON_BYTES_MAX = 256 << 20
 """Maximum size of a JSON file in a model's folder. Large tokenizers have about 35 MB."""
@@ -31,7 +29,7 @@ def read_json(path: Path) -> dict[str, Any]:
     return convert(fields, dict[str, Any], path)
 
 
-def convert(fields: Any, kind: type[T], path: Path) -> T:
+def convert[T](fields: Any, kind: type[T], path: Path) -> T:
     """Convert values that were read from `path`, or raise "bad-model" and name the wrong key."""
     try:
         return msgspec.convert(fields, kind, str_keys=True)

@@ -83,7 +83,7 @@ class FrameModel:
             parts = {name: np.split(a, np.cumsum(rows)[:-1]) for name, a in outputs.items()}
             each = [{name: parts[name][row] for name in parts} for row in range(len(frames))]
             return [Reply(data=pack_tensors(one), compute_ns=compute_ns) for one in each]
-        except (MeshError, MemoryError, KeyError, ValueError, TypeError, StopIteration):
+        except MeshError, MemoryError, KeyError, ValueError, TypeError, StopIteration:
             return None
 
     def _try_batch(self, frames: list[bytes], alone: list[Reply]) -> None:

@@ -333,8 +333,6 @@ class DaemonStatus(DaemonIdentity):
     """The problems of other nodes, with one group for each kind, the most common first."""
     restored: RestoreRecord | None = None
     """The latest restore of this node's home, or null if it was never restored."""
-    missing_packages: list[str] = []
-    """The packages that the daemon lacks on Python 3.14: `biscuit-python` and `coincurve`."""
 
 
 class DrainAnswer(msgspec.Struct):

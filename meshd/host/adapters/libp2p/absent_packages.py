@@ -1,19 +1,20 @@
 """Lets py-libp2p be imported without coincurve and miniupnpc, which have no wheels for Python 3.14.
 
 Only a package that is not installed gets a stub, and only py-libp2p sees it. meshd never uses UPnP,
-and needs coincurve only for a client whose key is of the type secp256k1.
+and needs coincurve only to verify the signature of a client whose key is of the type secp256k1.
 """
 
 from __future__ import annotations
 
 import sys
-from functools import cache
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec
 from types import ModuleType
 
-from meshd.base.distribution import missing_package
-from meshd.host.adapters.terminal import print_warning
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 
 def allow_absent_packages() -> None:
@@ -47,7 +48,7 @@ class _StubbingLoader(SourceFileLoader):
         for name in self._absent:
             stub = sys.modules[name] = ModuleType(name)
             if name == "coincurve":
-                vars(stub).update(PublicKey=_RefusedKey, PrivateKey=_RefusedKey)
+                vars(stub).update(PublicKey=_Secp256k1PublicKey, PrivateKey=None)
         try:
             super().exec_module(module)
         finally:
@@ -55,15 +56,18 @@ class _StubbingLoader(SourceFileLoader):
                 del sys.modules[name]
 
 
-class _RefusedKey:
-    """Replaces coincurve's keys, so that the handshake with a peer that has such a key fails."""
+class _Secp256k1PublicKey:
+    """The part of coincurve's `PublicKey` that py-libp2p uses for a peer's key."""
 
-    def __init__(self, *_: object) -> None:
-        _warn_once()
-        raise missing_package("coincurve")
+    def __init__(self, point: bytes) -> None:
+        self._key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256K1(), point)
 
+    def format(self) -> bytes:
+        return self._key.public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
 
-@cache
-def _warn_once() -> None:
-    """Write the remedy to the daemon's log, since a failed handshake cannot carry a message."""
-    print_warning(missing_package("coincurve").message)
+    def verify(self, signature: bytes, message: bytes) -> bool:
+        try:
+            self._key.verify(signature, message, ec.ECDSA(SHA256()))
+        except InvalidSignature:
+            return False
+        return True

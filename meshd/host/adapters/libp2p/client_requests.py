@@ -267,7 +267,7 @@ async def _answer_join(
     await exchange.send(await join(request, caller.peer))
 
 
-async def _read_chunks(first: Chunk, exchange: _Exchange) -> AsyncGenerator[bytes, None]:
+async def _read_chunks(first: Chunk, exchange: _Exchange) -> AsyncGenerator[bytes]:
     """Yield the data of an uploaded blob, chunk by chunk.
 
     Raises:

@@ -63,7 +63,7 @@ class DirectSocket(TrioTCPStream):
                 return self._buffer[: os.readv(self._fileno(), [self._buffer])]
             except BlockingIOError:
                 continue
-            except (OSError, trio.ClosedResourceError):
+            except OSError, trio.ClosedResourceError:
                 break
         return b""
 

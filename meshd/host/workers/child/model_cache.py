@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 MODELS_MAX = 4
 """Default maximum number of models in a worker's cache."""
@@ -17,7 +14,7 @@ A single model that exceeds the limit is still cached, alone.
 """
 
 
-class ModelCache(Generic[T]):
+class ModelCache[T]:
     """A cache of loaded models that evicts the least recently used model first."""
 
     def __init__(self, models_max: int = MODELS_MAX, bytes_max: int = BYTES_MAX) -> None:

@@ -69,7 +69,7 @@ def _parent(pid: str) -> int:
     """Return the id of a Linux process's parent, or -1 if the process has ended."""
     try:
         return int(Path("/proc", pid, "stat").read_bytes().rpartition(b")")[2].split()[1])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return -1
 
 
@@ -118,7 +118,7 @@ def cpu_times(pids: Iterable[int]) -> dict[int, float] | None:
                 times[pid] = time.clock_gettime(~pid << 3 | 2)
             else:
                 times[pid] = sum(psutil.Process(pid).cpu_times()[:2])
-        except (psutil.Error, OSError):
+        except psutil.Error, OSError:
             if psutil.pid_exists(pid):
                 return None
     return times
@@ -130,7 +130,7 @@ def resident_bytes(pid: int) -> int:
         if sys.platform != "linux":
             return int(psutil.Process(pid).memory_info().rss)
         pages = int(Path(f"/proc/{pid}/statm").read_bytes().split()[1])
-    except (psutil.Error, OSError, IndexError):
+    except psutil.Error, OSError, IndexError:
         return 0
     return pages * os.sysconf("SC_PAGE_SIZE")
 
@@ -144,7 +144,7 @@ def proportional_bytes(pid: int) -> int:
     try:
         rollup = Path(f"/proc/{pid}/smaps_rollup").read_bytes()
         return int(rollup.partition(b"\nPss:")[2].split()[0]) * 1024
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return resident_bytes(pid)
 
 
@@ -163,7 +163,7 @@ def written_bytes() -> int:
     """Return the bytes that this process and its reaped descendants have written; 0 if unknown."""
     try:
         return int(own_proc_file("io").partition(b"wchar:")[2].split()[0])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 

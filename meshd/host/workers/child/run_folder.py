@@ -190,7 +190,7 @@ class RunFolder:
         """
         try:
             _clear(str(self.folder), {"work": {name: {} for name in RESERVED_NAMES}}, spared)
-        except (OSError, RecursionError):
+        except OSError, RecursionError:
             # Links that stayed in place could redirect the files of the next run.
             with contextlib.suppress(OSError):
                 self.folder.rename(self.folder.with_name(f"undeletable-{os.urandom(8).hex()}"))

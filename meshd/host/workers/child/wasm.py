@@ -18,7 +18,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, lru_cache
 from pathlib import Path
-from typing import TypeVar
 
 import wasmtime
 from wasmtime import ExitTrap, Module, Store, Trap, TrapCode, WasiConfig, WasmtimeError, component
@@ -34,8 +33,6 @@ from meshd.host.workers.child.watch import SAMPLE_S, FileWatch
 from meshd.host.workers.pipe import UNLOADABLE
 from protocols.errors import MeshError
 from protocols.types import SECOND
-
-_T = TypeVar("_T")
 
 PROGRAM = "main.wasm"
 """The program name that a WebAssembly module sees as `argv[0]`."""
@@ -202,7 +199,7 @@ class _Alarm:
                     files.sample()
                 except MeshError as error:
                     self._exceeded = error
-                except (MemoryError, OSError):  # the module has used up what this process may have
+                except MemoryError, OSError:  # the module has used up what this process may have
                     pass
                 if self._exceeded is not None or limit.has_expired:
                     engine.increment_epoch()
@@ -289,9 +286,9 @@ def _sections(data: bytes) -> dict[int, bytes]:
     return sections
 
 
-def _checked(
-    take: Callable[[wasmtime.Engine, bytes], _T], engine: wasmtime.Engine, data: bytes
-) -> _T:
+def _checked[T](
+    take: Callable[[wasmtime.Engine, bytes], T], engine: wasmtime.Engine, data: bytes
+) -> T:
     """Compile or validate `data` with `take`, raising MeshError "bad-module" if it is invalid."""
     if not data.startswith((_HEAD, _COMPONENT_HEAD)):  # wasmtime would parse it as WAT text
         raise MeshError("bad-module", "it is not a WebAssembly module (version 1)")

@@ -110,7 +110,7 @@ class Ruleset:
     def _grant_path(self, path: str, rights: int) -> None:
         try:
             file = os.open(path, os.O_PATH)
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return
         try:
             self.grant_open(file, rights)

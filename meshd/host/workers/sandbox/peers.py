@@ -34,7 +34,7 @@ def descends_from(connection: trio.socket.SocketType, workers: Collection[int]) 
     try:
         pid = _peer_pid(connection)
         return pid is not None and _has_ancestor(pid, workers)
-    except (OSError, psutil.Error):
+    except OSError, psutil.Error:
         return True
 
 

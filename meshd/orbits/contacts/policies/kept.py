@@ -39,7 +39,7 @@ def identities_of(sky: Sky, policy: LinkPolicy) -> IntArray:
 def _name_hashes(names: tuple[str, ...]) -> IntArray:
     texts = (name.encode(errors="surrogatepass") for name in names)
     digests = b"".join(hashlib.sha256(text).digest()[:8] for text in texts)
-    return (np.frombuffer(digests, "<u8") >> np.uint64(1)).astype(np.int64)
+    return np.array(np.frombuffer(digests, "<u8") >> np.uint64(1), np.int64)
 
 
 def pair_hashes(identities: IntArray, i: IntArray, j: IntArray) -> KeyArray:

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from meshd.orbits.kernels import Kernel
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 PACKAGE = Path(__file__).parent
 """The directory of these kernels' sources, which selects their cache in `kernels/cache.py`."""
@@ -21,12 +19,12 @@ KERNELS: list[Kernel] = []
 """The kernels of this package that Python code calls, and that have been defined so far."""
 
 
-def kernel(function: F) -> F:
+def kernel[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function that Python code calls, to be compiled at first use and cached."""
     KERNELS.append(Kernel(function, {}, PACKAGE))
     return cast(F, KERNELS[-1])
 
 
-def part(function: F) -> F:
+def part[F: Callable[..., Any]](function: F) -> F:
     """Decorate a function that allocates nothing, to be inlined into the kernels that call it."""
     return cast(F, Kernel(function, {"_nrt": False, "forceinline": True}, PACKAGE))

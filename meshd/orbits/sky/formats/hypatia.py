@@ -12,7 +12,6 @@ import math
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from meshd.base.intake.tables import split_row
 from meshd.base.intake.text import plain_blanks, plain_exponents
@@ -23,8 +22,6 @@ from meshd.orbits.sky.formats.tle import parse_tle
 from meshd.orbits.sky.stations import GroundStation, check_station
 from meshd.orbits.sky.walker import Shell
 from protocols.errors import InputError
-
-T = TypeVar("T")
 
 SATELLITES = "tles.txt"
 """Name of the file in a Hypatia folder that holds the satellites' TLEs."""
@@ -199,14 +196,14 @@ def _satellites(text: str) -> tuple[int, int, Catalog]:
     return planes, slots, catalog
 
 
-def _rows(text: str, file: str, read: Callable[[str], T]) -> list[T]:
+def _rows[T](text: str, file: str, read: Callable[[str], T]) -> list[T]:
     """Parse each line with `read`, skipping blanks and comments; errors name the file and line."""
     rows = []
     for number, line in enumerate(text.splitlines(), start=1):
         if line.strip() and not line.lstrip().startswith("#"):
             try:
                 rows.append(read(line.strip()))
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 message = f"{file} line {number}: cannot be read: {line.strip()[:80]!r}"
                 raise InputError("bad-hypatia", message) from None
             except InputError as error:

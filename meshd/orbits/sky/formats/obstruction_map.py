@@ -47,7 +47,7 @@ def parse_picture(data: bytes) -> ObstructionMap:
                     "record it without --no-alpha"
                 )
             red, green, blue, alpha = np.moveaxis(np.asarray(picture.convert("RGBA")), -1, 0)
-    except (OSError, SyntaxError, Image.DecompressionBombError):
+    except OSError, SyntaxError, Image.DecompressionBombError:
         raise _refusal("the picture is damaged") from None
     known = alpha > 0 if (alpha == 0).any() else (red | green | blue) > 0
     is_grey = (red == green)[known].all()
@@ -74,7 +74,7 @@ def parse_response(text: str) -> ObstructionMap:
         raise _refusal(
             f"this is not an obstruction map in PNG or JSON: {where}: {error.msg}"
         ) from None
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         expected = "a PNG picture, or one JSON object with numRows, numCols and snr"
         raise _refusal(f"this is not an obstruction map: expected {expected}") from None
     if shape[0] != shape[1] or quality.shape != (shape[0] * shape[1],):

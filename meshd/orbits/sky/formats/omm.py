@@ -328,7 +328,7 @@ def _number(fields: Mapping[str, Any], key: str, default: float | None = None) -
         raise InputError("bad-number", f"{key} is {value!r}, not a number")
     try:
         number = float(value)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InputError("bad-number", f"{key} is {value!r}, not a number") from None
     if number != number or number in (float("inf"), float("-inf")):
         raise InputError("bad-number", f"{key} is {value!r}")

@@ -6,9 +6,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from operator import attrgetter
-from typing import Generic
 
 from msgspec.structs import replace
 
@@ -17,7 +16,7 @@ from meshd.cluster.outages import Outages
 from meshd.scheduler.jobs.holder.admission import ShardAdmission, WorkPolicy
 from meshd.scheduler.placement.candidates import NEVER_NS
 from meshd.scheduler.placement.slot_plan import Size, total_size
-from meshd.scheduler.placement.slots import Key, SlotSchedule, SlotTask
+from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.supply import PowerSupply
 from protocols.bounds import SPEED_MIN
 from protocols.job import Bid, Probe, Steal
@@ -38,7 +37,7 @@ REPROPOSE_NS = 4 * SECOND
 """Time after which a victim may propose a shard again that its coordinator has not moved."""
 
 
-class Bidder(Generic[Key]):
+class Bidder[Key: Hashable]:
     """Builds a node's bids, beacons and requests to steal, and chooses a shard to give up.
 
     It keeps the speed of `schedule` current. That speed is the declared one, reduced by thermal
