@@ -265,6 +265,9 @@ def _run_uv(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
         lines = (line for line in fault.splitlines() if not re.match(r"[\s\d]*\|", line))
         report = f"uv would ignore the project's pyproject.toml{' '.join(' '.join(lines).split())}"
         raise InputError("bad-requirement", without_credentials(report))
+    if unknown := re.search(r"Ignoring (unknown setting .*)", run.stderr):
+        # A misspelt index would let a public package of the same name in.
+        raise InputError("bad-requirement", f"uv would ignore the {unknown[1]}; correct its name")
     if run.returncode:
         report = without_credentials(" ".join(run.stderr.split("error:", 1)[-1].split()))
         if lacking := re.findall(r"Wheels are required for `([^`]+)`", report):
