@@ -93,7 +93,9 @@ class AwaitWatch:
         self._note(call)
         frame = inspect.currentframe()
         while frame is not None:
-            if self._script.owns_file(frame.f_code.co_filename):
+            # A comprehension that fails discards its calls in code without a line, and then passes
+            # the exception on. Stopping it there would hide the script's own error.
+            if self._script.owns_file(frame.f_code.co_filename) and frame.f_lineno:
                 frame.f_trace = self._stop
             frame = frame.f_back
         sys.settrace(lambda frame, event, argument: None)
