@@ -207,7 +207,7 @@ def test_bad_job_files_are_explained(
 
 @pytest.mark.long
 def test_unknown_jobs_files_and_nodes_are_refused(daemons: Homes, tmp_path: Path) -> None:
-    assert meshd("job", "show", "feed", home=daemons["dave"]).code == 4
+    assert meshd("job", "show", "feedfeedfeed", home=daemons["dave"]).code == 4
     missing = meshd("job", "submit", str(tmp_path / "none.toml"), home=daemons["dave"])
     assert (missing.code, missing.err.endswith("[unreadable-file]\n")) == (2, True)
     file = write(tmp_path / "echo.toml", ECHO)
