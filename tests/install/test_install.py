@@ -141,15 +141,29 @@ def test_make_installs_each_lock_once_in_either_order(
     assert [word for word in printed.split() if word.endswith(".lock")] == locks
 
 
+CLIENT_PACKAGES = ("anyio", "cloudpickle", "msgspec", "packaging", "uv")
+"""The dependencies that the manual installs for the client alone."""
+
+
 def client_line() -> str:
     """Return the command that installs the client's dependencies, with their lower bounds."""
     bounds = lower_bounds()
-    names = ("anyio", "cloudpickle", "msgspec", "uv")
-    return shlex.join(["pip", "install", *(f"{name}>={bounds[name]}" for name in names)])
+    return shlex.join(["pip", "install", *(f"{name}>={bounds[name]}" for name in CLIENT_PACKAGES)])
 
 
 def test_the_manual_gives_the_lower_bounds_for_the_client() -> None:
     assert client_line() in [step.typed for block in BLOCKS for step in block.steps]
+
+
+@pytest.mark.long
+def test_the_client_imports_no_other_dependency() -> None:
+    program = (
+        "import sys; from meshd.client import Job, Mesh; import meshd.client.executor\n"
+        "from importlib.metadata import packages_distributions as owners\n"
+        "print(*(each for name, all in owners().items() if name in sys.modules for each in all))"
+    )
+    imported = set(run(sys.executable, "-c", program, cwd=ROOT).split()) & lower_bounds().keys()
+    assert {"msgspec"} <= imported <= set(CLIENT_PACKAGES)
 
 
 def test_every_dependency_has_a_lower_bound_and_a_smoke_test() -> None:
