@@ -107,12 +107,12 @@ class _Job:
 
     def _second_end(self, submit: Operation[StartJob], waive: Waive) -> Iterator[Anomaly]:
         """Find a read that contradicts the first report that a job has ended."""
-        reads = self._reads_of(submit)
+        reads = [read for read in self._reads_of(submit) if not self._is_forgotten(read, submit)]
         told = [(read.value.status, read) for read in reads if read.value.status in ENDS]
         ends: list[tuple[str, Operation[ReadJob | CancelJob]]] = [*told]
         for cancel in self.cancels:
-            is_own = cancel.value.attempt == submit.value.attempt
-            if cancel.is_ok and is_own and not self._is_shared:
+            is_own = cancel.value.attempt == submit.value.attempt and not self._is_shared
+            if cancel.is_ok and is_own and not self._is_forgotten(cancel, submit):
                 ends.append(("cancelled", cancel))
         if not ends:
             return
@@ -130,6 +130,24 @@ class _Job:
                 what = f"job {self.name} was {status}, but {read.node} says {read.value.status}"
                 yield anomaly(STOP_IS_FINAL, what, first, read)
                 return
+
+    def _is_forgotten(
+        self, report: Operation[ReadJob | CancelJob], submit: Operation[StartJob]
+    ) -> bool:
+        """Return whether a report is about an earlier attempt with the number of a submission.
+
+        A node whose backup is older than an attempt gives its number to the next retry, if that
+        attempt has lost its majority. The report is still checked against the earlier submission.
+        """
+        struck = self.operations.struck
+        return submit.node in struck(["restore-backup"], report.end, submit.begin) and any(
+            earlier.type != "fail"
+            and earlier.value.attempt == submit.value.attempt
+            and not self._must_survive(earlier)
+            and submit.node not in struck(["backup"], earlier.end, submit.begin)
+            for earlier in self.submits
+            if earlier.begin < report.end
+        )
 
     def _is_number_reused(
         self, end: Operation[ReadJob | CancelJob], read: Operation[ReadJob]

@@ -44,6 +44,7 @@ FINDINGS = {
     "upload-queued-behind-a-cancel": "A release spares a blob that was uploaded again.",
     "model-on-a-revoked-node": "A model without a node cannot answer.",
     "shard-of-a-deleted-job": "A shard that nobody can release waits for its deadline.",
+    "cancelled-retry-lost-in-a-restore": "A retry does not inherit a forgotten attempt's end.",
     "refused-retry-gives-way": "A refused retry has no final status to keep.",
     "sink-cabled-to-a-destroyed-neighbour": "the coordinator replaces the sink",
     "shard-of-a-job-removed-at-its-last-guardian": "the guardian releases the shard",

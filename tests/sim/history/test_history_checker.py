@@ -228,6 +228,20 @@ def test_a_restored_node_may_reuse_the_number_of_a_removed_attempt():
     assert STOP_IS_FINAL in broken(*cancelled, removal, restore, again[1])
 
 
+def test_a_restored_node_may_reuse_the_number_of_an_attempt_that_it_alone_guarded():
+    retry = ("a", replace(JOB, attempt=2, guardians=("a",)))
+    cancel = ("a", CancelJob("j", attempt=2))
+    cancelled = (cancel, ("a", replace(CANCELLED, attempt=2)))
+    completed = (("a", replace(COMPLETED, attempt=2), "final"), AT_SINK)
+    backup = fault("backup", "a")
+    restore = fault("restore-backup", "a")
+    assert broken(backup, retry, *cancelled, restore, retry, *completed) == []
+    assert broken(backup, retry, *cancelled, restore, *completed) == [STOP_IS_FINAL]
+    assert broken(backup, retry, *cancelled, restore, retry, cancel, *completed) == [STOP_IS_FINAL]
+    assert broken(retry, *cancelled, backup, restore, retry, *completed) == [STOP_IS_FINAL]
+    assert broken(backup, retry, *cancelled, retry, *completed) == [STOP_IS_FINAL]
+
+
 def test_a_guardian_may_learn_of_a_cancellation_late():
     assert broken(SUBMIT, ("a", CancelJob("j")), ("c", RUNNING), ("c", CANCELLED, "final")) == []
 
