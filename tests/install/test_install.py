@@ -141,7 +141,7 @@ def test_make_installs_each_lock_once_in_either_order(
     assert [word for word in printed.split() if word.endswith(".lock")] == locks
 
 
-CLIENT_PACKAGES = ("anyio", "cloudpickle", "msgspec", "packaging", "uv")
+CLIENT_PACKAGES = ("anyio", "cloudpickle", "msgspec", "packaging", "psutil", "uv")
 """The dependencies that the manual installs for the client alone."""
 
 
@@ -157,8 +157,10 @@ def test_the_manual_gives_the_lower_bounds_for_the_client() -> None:
 
 @pytest.mark.long
 def test_the_client_imports_no_other_dependency() -> None:
+    """The checks of a command import two modules of the workers."""
     program = (
         "import sys; from meshd.client import Job, Mesh; import meshd.client.executor\n"
+        "import meshd.host.workers.child.limits, meshd.host.workers.child.run_folder\n"
         "from importlib.metadata import packages_distributions as owners\n"
         "print(*(each for name, all in owners().items() if name in sys.modules for each in all))"
     )
