@@ -78,6 +78,7 @@ FINDINGS = {
     "learner-of-a-restarted-leader": "A guardian that was never admitted is no part of a majority.",
     "removal-lost-by-a-majority": "A guardian keeps a job whose tombstones are all lost.",
     "node-reports-after-an-update": "An origin without its disk updates only the nodes it knows.",
+    "takeover-of-a-node-that-was-taken-out": "No report contradicts the refusal of an order.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -319,6 +319,16 @@ class ResidentMember:
         rows = (copy.row for copy in self.copies.values())
         return Namesakes(origin, order, rows, self._is_revoked)
 
+    def _is_outbid(self, row: CopyRow) -> bool:
+        """Return whether a record's origin has lost this node to another origin's takeover.
+
+        A record without a folder, such as that of a node which was taken out before it started the
+        program, is not handed over. Its reports must still agree with the refusals of its orders.
+        """
+        followed = ResidentOrder(row.name, row.stamp, takeover=row.takeover)
+        code = self._namesakes(row.origin, followed).refusal(allows_takeover=True)
+        return row.is_taken_over or code == ResidentState.TAKEN_OVER
+
     def _hand_over(
         self, row: CopyRow, origin: NodeId, order: ResidentOrder, now: Instant
     ) -> list[Effect]:
@@ -343,7 +353,7 @@ class ResidentMember:
         """Return the report that refuses an order. It is not retransmitted, but the order is."""
         refused = self._describe_refusal(origin, order, code, self._next_time(now))
         copy = self.copies.get((origin, order.name))
-        if copy and copy.row.is_taken_over and code == ResidentState.TAKEN_OVER:
+        if copy and code == ResidentState.TAKEN_OVER and self._is_outbid(copy.row):
             copy.reported_at = refused.sent_at  # It tells as much as the notice of the takeover.
         return self._courier.send(origin, refused, now)
 
@@ -546,7 +556,7 @@ class ResidentMember:
             return []
         copy.has_new_output = False
         copy.reported_at = self._next_time(now)
-        if row.is_taken_over:
+        if self._is_outbid(row):
             followed = ResidentOrder(row.name, row.stamp)
             code = ResidentState.TAKEN_OVER
             report = self._describe_refusal(origin, followed, code, copy.reported_at)

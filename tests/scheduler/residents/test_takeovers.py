@@ -222,6 +222,16 @@ def test_without_an_operator_only_a_listed_node_takes_over(is_listed: bool) -> N
     assert fleet.states() == "b running 1, c running 1"
 
 
+def test_a_node_that_was_taken_out_before_it_started_stays_taken_over() -> None:
+    fleet = Fleet()
+    fleet.start(canary="c")
+    take_out(fleet, "b")
+    take_over(fleet, "c")
+    fleet.reboot("a")
+    fleet.wait(60)
+    assert fleet.shown()["b"].state == "taken-over"
+
+
 def test_a_node_with_its_maximum_of_programs_hands_one_over(monkeypatch) -> None:
     fleet = running()
     monkeypatch.setattr("meshd.scheduler.residents.member.RESIDENTS_MAX", 1)
