@@ -149,7 +149,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 and neighbour.ready
                 and other.running.neighbours.ready_link(host.id)
             ):
-                contact = _contact(simulator, host, other)
+                contact = _contact(simulator, host, other, simulator.now)
                 is_planned = contact is not None or neighbour.standing
                 now = host.local_time(simulator.now)
                 if not is_planned and _is_pass(host, other, now):
@@ -189,14 +189,30 @@ def _check_links_are_up(simulator: Simulator, by_id: dict[NodeId, Host], graph: 
             setup_ns += 2 * DIAL_TIMEOUT_NS if one.clock or other.clock else 0
             young = contact is None or now - contact.begin < setup_ns
             there = young or graph.has_edge(one.name, other.name)
-            require(there, "a planned link is up", one.name, other.name)
+            is_excused = there or _has_ended_early(simulator, one, other)
+            require(is_excused, "a planned link is up", one.name, other.name)
+
+
+def _has_ended_early(simulator: Simulator, one: Host, other: Host) -> bool:
+    """Return whether an open contact is over by the clock of one end, which then closes its link.
+
+    That does not apply if the plan has no other route, because such a link outlasts its contact.
+    """
+    finish = simulator.now
+    while (contact := _contact(simulator, one, other, finish)) is not None:
+        finish = contact.finish  # A link has one contact for each of its rates.
+    return any(
+        host.local_time(simulator.now) >= finish
+        and not host.running.router.predicts_gap(peer.id, finish)
+        for host, peer in ((one, other), (other, one))
+    )
 
 
 def settled_links(simulator: Simulator, age_ns: Duration) -> nx.DiGraph:
     """Return the graph of the cables, and of the links whose contact is older than `age_ns`."""
     graph = _links(simulator, living_hosts(simulator))
     for here, there in list(graph.edges):
-        contact = _contact(simulator, simulator.hosts[here], simulator.hosts[there])
+        contact = _contact(simulator, simulator.hosts[here], simulator.hosts[there], simulator.now)
         if contact is not None and simulator.now - contact.begin <= age_ns:
             graph.remove_edge(here, there)
     return graph
@@ -210,14 +226,14 @@ def are_connected(simulator: Simulator, graph: nx.DiGraph, one: str, other: str)
     return bool(nx.has_path(relays, one, other))
 
 
-def _contact(simulator: Simulator, host: Host, other: Host) -> Contact | None:
-    """Return the planned contact between two hosts that is open now, or None."""
+def _contact(simulator: Simulator, host: Host, other: Host, at: Instant) -> Contact | None:
+    """Return the planned contact between two hosts that is open at a true time, or None."""
     plan = simulator.plan
     if plan is None or not (host.config.site and other.config.site):
         return None
     a = plan.index_of(host.config.site)
     b = plan.index_of(other.config.site)
-    return plan.open_contact(a, b, simulator.now)
+    return plan.open_contact(a, b, at)
 
 
 def _delay(simulator: Simulator, host: Host, other: Host, contact: Contact | None) -> Duration:
@@ -356,7 +372,7 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[st
     stations = _stations(simulator)
 
     def is_settled(here: str, there: str) -> bool:
-        contact = _contact(simulator, simulator.host(here), simulator.host(there))
+        contact = _contact(simulator, simulator.host(here), simulator.host(there), simulator.now)
         return contact is not None and simulator.now - contact.begin > NEWS_NS
 
     settled = nx.DiGraph(e for e in graph.edges if stations.isdisjoint(e) and is_settled(*e))

@@ -79,6 +79,7 @@ FINDINGS = {
     "removal-lost-by-a-majority": "A guardian keeps a job whose tombstones are all lost.",
     "node-reports-after-an-update": "An origin without its disk updates only the nodes it knows.",
     "takeover-of-a-node-that-was-taken-out": "No report contradicts the refusal of an order.",
+    "contact-ends-early-on-a-fast-clock": "A link with a way around it ends by a node's clock.",
 }
 """The name of each stored scenario, and what it shows."""
 
