@@ -212,6 +212,10 @@ class Absences:
         """
         router = self._router
         directory = router.directory
-        if directory.site(node) is None or self.is_dead(node) or router.is_stranded(node, now):
+        if directory.site(node) is None or self.is_dead(node):
+            return False
+        # The end of a short pass over a lost neighbour must not end the wait that began in it.
+        memory_ns = self.patience_ns(AwaitedRole.SINK, node, now)
+        if router.is_stranded(node, now, memory_ns):
             return False
         return node not in directory.suspects or router.awaits_pass(node, now)

@@ -441,25 +441,36 @@ class Router(ABC):
         """Return whether another node reports that its planned link to `node` has failed."""
         return any(peer == node for _, peer in self._down_links())
 
-    def is_stranded(self, node: NodeId, now: Instant) -> bool:
+    def is_stranded(self, node: NodeId, now: Instant, memory_ns: Duration = 0) -> bool:
         """Return whether a node has lost its neighbours, and the plan brings it no other ones.
 
-        Nobody is left to report such a node as missing. One that is between passes has lost nobody.
+        Nobody is left to report such a node as missing. One that is between passes has lost nobody,
+        unless a pass over a lost neighbour has ended less than `memory_ns` ago.
         """
         directory = self.directory
         site = directory.site(node)
-        if self.plan is None or site is None or not (self._vacated_sites or directory.verdicts):
+        if self.plan is None or site is None:
             return False
-        has_lost_one = False
-        for contact in self.plan.contacts_of(site).ending_after(now):
+        has_lost_one = self._has_lost_standing_peers(node)
+        if not (has_lost_one or self._vacated_sites or directory.verdicts):
+            return False
+        for contact in self.plan.contacts_of(site).ending_after(now - memory_ns):
             peer = directory.node_at(contact.peer)
-            if peer is not None and not directory.is_gone(peer):
+            if peer is None or directory.is_gone(peer):
+                is_vacated = self.plan.names[contact.peer] in self._vacated_sites
+                has_lost_one |= (peer is not None or is_vacated) and contact.begin <= now
+            elif contact.finish > now:
                 return False
-            was_member = peer is not None or self.plan.names[contact.peer] in self._vacated_sites
-            has_lost_one |= was_member and contact.begin <= now
-        peers = self.peers_of(node, now)  # These include the far ends of standing links.
-        has_lost_one |= bool(peers) and all(map(directory.is_gone, peers))
         return has_lost_one and self.gossip_route(node, now) is None
+
+    def _has_lost_standing_peers(self, node: NodeId) -> bool:
+        """Return whether a node reports standing links, but only to gone nodes or non-members."""
+        directory = self.directory
+        state = self._link_states.reported.get(node)
+        if state is None or not state.standing:
+            return False
+        members = (n for n, _ in directory.tags.ends(state.standing) if n in directory.members)
+        return all(directory.is_gone(peer) and not self._is_out(peer) for peer in members)
 
     def gossip_route(self, node: NodeId, now: Instant, dead: DeadLinks = ()) -> Prediction | None:
         """Return the fastest path of gossip, which heeds neither drains nor a user's rule."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import TrustRevoked
+from meshd.routing.availability import Reachability
 from protocols.types import SECOND
 from tests.sim.sample_worlds import planned
 from tests.stored_scenarios import violation_in
@@ -38,6 +39,16 @@ def test_only_a_node_without_passes_is_stranded_by_a_revocation(contacts, is_str
     router = world.node("n0").router
     router.handle(TrustRevoked(world.host("n1").id, "revoked"), world.now)
     assert router.is_stranded(world.host("n2").id, world.now) == is_stranded
+
+
+def test_a_node_is_out_of_reach_for_one_wait_after_a_pass_over_a_lost_neighbour() -> None:
+    world = planned((0, 1, 0, 1_000), (1, 2, 0, 20), (1, 2, 800, 900))
+    world.run_for(10 * SECOND)
+    node = world.node("n0")
+    node.router.handle(TrustRevoked(world.host("n1").id, "revoked"), world.now)
+    times = (world.now + seconds * SECOND for seconds in (0, 120, 140))
+    states = [node.context.absences.availability(world.host("n2").id, at).state for at in times]
+    assert states == [Reachability.OUT_OF_REACH, Reachability.OUT_OF_REACH, Reachability.EXPECTED]
 
 
 @pytest.mark.parametrize(
