@@ -459,6 +459,7 @@ class StageInputs(Invariant):
         """Accept the inputs of an offer whose producer lost its lease later in the same event.
 
         The state after the event does not show which inputs were valid when the offer was made.
+        Nor does it show which copy was named, if another one has finished since.
         """
         offered: list[int] = []
         for report in effects:
@@ -470,6 +471,10 @@ class StageInputs(Invariant):
                 for index in offered:
                     if job.shard_of(report.shard) in job.spec_of(index).takes:
                         self._due[host.id, (job.name, index, job.shards[index].epoch)] = [()]
+            elif report.what == "finished":
+                for index in offered:
+                    due = self._due.get((host.id, (job.name, index, job.shards[index].epoch)), [])
+                    due += _from_earlier_copies(due, job, report.shard)
 
     def _excuse_last_starts(self, host: Host, job: JobId, effects: Sequence[Effect]) -> None:
         """Accept the inputs of a pipeline shard that is held just before its leader steps down.
@@ -577,6 +582,26 @@ def cleared_to_start(
         missing = unplaced.intersection(gangs[shard])
         cleared.update(each for each in starting if missing <= {each})
     return cleared
+
+
+def _from_earlier_copies(
+    due: Sequence[tuple[Input, ...]], job: ActiveJob, number: int
+) -> list[tuple[Input, ...]]:
+    """Return the due inputs with a row's output taken from each finished copy that agrees."""
+    late = job.shards[number]
+    if late.output is None or late.holder is None:
+        return []
+    named = Input(late.output, late.holder)
+    copies = (job.shards[i] for i in job.copies[job.shard_of(number)] if i != number)
+    made = (late.output, late.out_files)
+    agreeing = (row for row in copies if (row.output, row.out_files) == made)
+    holders = [row.holder for row in agreeing if row.phase is Phase.FINISHED and row.holder]
+    return [
+        tuple(Input(named.cid, holder) if each == named else each for each in inputs)
+        for inputs in due
+        if named in inputs
+        for holder in holders
+    ]
 
 
 def _ends_with(given: Sequence[Input], due: Sequence[Input], *, from_any_node: bool) -> bool:

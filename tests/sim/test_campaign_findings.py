@@ -62,6 +62,7 @@ FINDINGS = {
     "offer-to-a-retired-satellite": "A retirement is not a planned gap.",
     "adoption-and-handover-in-one-frame": "A leader may adopt a run just before it steps down.",
     "output-and-handover-in-one-frame": "A leader may pass on an output just before it steps down.",
+    "copy-finishes-behind-an-offer": "An offer may name a copy that finished before another.",
     "second-holder-is-revoked": "A maker stops asking a revoked node for a copy.",
     "maker-that-knows-only-a-suspect": "A maker that is cut off waits for a second holder.",
     "failed-dial-resolves-a-tag": "A node that is known only from a dial gets a vertex.",
