@@ -232,6 +232,15 @@ def test_a_node_that_was_taken_out_before_it_started_stays_taken_over() -> None:
     assert fleet.shown()["b"].state == "taken-over"
 
 
+def test_a_late_report_of_a_stop_does_not_hide_a_takeover() -> None:
+    fleet = running()
+    take_over(fleet, "c")
+    rollout = fleet.world.node("a").residents.origin.rollouts["fire"]
+    lost = rollout.nodes[fleet.world.host("b").id]
+    rollout.on_report(lost, replace(lost.report, state="stopped", booted_at=0, takeover=0))
+    assert fleet.shown()["b"].state == "taken-over"
+
+
 def test_a_node_with_its_maximum_of_programs_hands_one_over(monkeypatch) -> None:
     fleet = running()
     monkeypatch.setattr("meshd.scheduler.residents.member.RESIDENTS_MAX", 1)
