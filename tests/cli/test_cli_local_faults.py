@@ -127,7 +127,7 @@ def test_commands_pause_nodes_admit_guests_and_refuse_the_impossible(
 
 
 def test_job_sees_no_control_socket_through_which_it_could_inject_faults(local: Diamond) -> None:
-    if Client(local.homes["b"]).get("/v1/status")["sandbox"]["commands"] != "basic":
+    if Client(local.homes["b"]).get("/v1/status")["sandbox"]["commands"] != "strict":
         pytest.skip("this machine cannot confine commands")
     script = f"{shlex.join(MESHD)} status --home {local.homes['a']}; echo $?"
     run = meshd("job", "run", "--", "sh", "-c", script, MESHD_HOME=str(local.parent))

@@ -142,7 +142,7 @@ def python_image() -> Image:
     library = Path(sysconfig.get_path("stdlib"))
     unneeded = re.compile(r"/(test|site-packages|__pycache__|idlelib|tkinter|config-[^/]*)/")
     paths = [p for p in library.rglob("*.[ps][yo]") if not unneeded.search(str(p))]
-    binaries = [python, *(path for path in paths if path.name.startswith("zlib."))]
+    binaries = [python, *(path for path in paths if path.match("zlib.*so"))]
     linked = subprocess.run(["ldd", *binaries], capture_output=True, text=True, check=True).stdout
     names = {python, *paths, *map(Path, re.findall(r"(/\S+) \(0x", linked))}
     files = [file(os.path.normpath(p)[1:], p.read_bytes(), 0o755) for p in sorted(names)]

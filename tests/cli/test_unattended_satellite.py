@@ -74,12 +74,16 @@ def sampling(home: Path) -> Iterator[list[tuple[int, int]]]:
         thread.join()
 
 
-def kill_and_damage(sat: Path) -> None:
-    """Kill the satellite during a run, flip a bit of a waiting file, and start it again."""
+def kill_and_damage(sat: Path, moved: Path | None) -> None:
+    """Kill the satellite during a run, flip a bit of a waiting file, and start it again.
+
+    Args:
+        moved: That file's original, if it must be gone first, since it would repair the damage.
+    """
 
     def is_in_slow_run() -> bool:
         names = [row["name"] for row in Client(sat).get("/v1/files")["files"]]
-        return names[:1] == [SLOW] and DAMAGED in names
+        return names[:1] == [SLOW] and DAMAGED in names and not (moved and moved.exists())
 
     until(is_in_slow_run, WITHIN_S)
     os.kill(Mesh(sat).status()["pid"], signal.SIGKILL)
@@ -114,7 +118,7 @@ def test_ten_times_the_disk_limit_gives_each_file_exactly_one_result(tmp_path, w
             assert (
                 meshd("file", "watch", str(camera), "--settle", "0.2", *watch, home=sat).code == 0
             )
-            kill_and_damage(sat)
+            kill_and_damage(sat, tmp_path / DAMAGED if watch else None)
             until(lambda: api.get("/v1/standing/sum")["results"] >= PICTURES, 2 * WITHIN_S)
             until(lambda: not Client(sat).get("/v1/files")["files"], WITHIN_S)
         seconds = time.monotonic() - began
