@@ -19,7 +19,10 @@ IDLE_MAX_NS = 22 * SECOND
 """Longest time for which a node may idle beside a long queue. It exceeds the longest backoff."""
 
 LONG_QUEUE_NS = 8 * SECOND
-"""Expected wait from which a queue is certainly worth stealing from."""
+"""Expected wait from which a queue is certainly worth stealing from, for an equally fast node."""
+
+SLOWER_RUN_WEIGHT = 1.5
+"""Further wait that a slower node needs to gain, as a multiple of the time that its run adds."""
 
 SHARD_MAX_NS = 10 * SECOND
 """Longest shard that is certain to gain by leaving such a queue."""
@@ -70,9 +73,9 @@ class IdleSlots(Invariant):
         return [
             (idle, busy)
             for busy, victim in nodes.items()
-            if victim.scheduler.runner.schedule.waiting and _has_long_queue(victim)
+            if victim.scheduler.runner.schedule.waiting and not victim.is_drained
             for idle, thief in nodes.items()
-            if _is_idle(thief) and _are_linked(thief, victim)
+            if _is_idle(thief) and _are_linked(thief, victim) and _has_long_queue(victim, thief)
             if all(
                 _may_move(shard, nodes.get(shard.scheduler), victim, thief, now)
                 for shard in _queue_of(victim)
@@ -116,12 +119,15 @@ def _queue_of(node: Node) -> list[HeldShard]:
     return [shard for shard in held if shard.state in (RunState.FETCHING, RunState.QUEUED)]
 
 
-def _has_long_queue(node: Node) -> bool:
-    """Return whether the last shard of a node's queue must wait for `LONG_QUEUE_NS` or more."""
-    ahead_ns = sum(expected_run_ns(shard.offer) for shard in _queue_of(node)[:-1])
-    slots = max(1, node.config.work.slots)
-    wait_ns = (ahead_ns - (slots - 1) * SHARD_MAX_NS) // slots  # the bound of list scheduling
-    return wait_ns >= LONG_QUEUE_NS and not node.is_drained
+def _has_long_queue(victim: Node, thief: Node) -> bool:
+    """Return whether the last shard of a queue waits long enough to gain by moving to `thief`."""
+    runs_ns = [expected_run_ns(shard.offer) for shard in _queue_of(victim)]
+    if not runs_ns:
+        return False
+    slots = max(1, victim.config.work.slots)
+    wait_ns = (sum(runs_ns[:-1]) - (slots - 1) * SHARD_MAX_NS) // slots  # list scheduling's bound
+    slowdown = max(1.0, victim.config.work.speed / thief.config.work.speed)
+    return wait_ns >= LONG_QUEUE_NS + SLOWER_RUN_WEIGHT * runs_ns[-1] * (slowdown - 1)
 
 
 def _may_move(

@@ -85,6 +85,7 @@ FINDINGS = {
     "node-reports-after-an-update": "An origin without its disk updates only the nodes it knows.",
     "takeover-of-a-node-that-was-taken-out": "No report contradicts the refusal of an order.",
     "contact-ends-early-on-a-fast-clock": "A link with a way around it ends by a node's clock.",
+    "slow-node-beside-a-queue": "A node stays idle if a queued shard would end later on it.",
 }
 """The name of each stored scenario, and what it shows."""
 
