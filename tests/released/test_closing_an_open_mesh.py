@@ -63,6 +63,7 @@ def test_without_preparation_a_node_keeps_its_mesh_and_refuses_strangers(mesh: M
         assert "not-allowed" in refusal(mesh, "stranger", "far")
 
 
+@pytest.mark.extended
 def test_the_doctors_command_closes_the_mesh_in_any_order_of_visits(mesh: MixedMesh) -> None:
     ground = mesh["ground"]
     deploy(ground.start_resident, "diary", on=["far"])

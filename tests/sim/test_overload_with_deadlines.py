@@ -42,6 +42,7 @@ def test_late_runs_in_idle_slots_do_not_make_the_next_jobs_late():
     assert on_time_in_mesh(star(1, slots=2), "g", requests, 12) >= 40
 
 
+@pytest.mark.extended
 def test_bursts_are_served_nearly_as_by_an_ideal_queue():
     requests = bursty_requests(300)
     ideal = on_time_in_queue(requests, 6, 10, skips=True)
@@ -126,6 +127,7 @@ def central_wait_s(requests, slots):
     return fmean(waits)
 
 
+@pytest.mark.extended
 def test_the_mean_wait_with_distant_deadlines_is_that_of_erlangs_formula():
     """A short sample strays far from the formula, so a central queue stands between the two."""
     many = poisson_requests(400_000, rate=0.32, mean_s=10)
@@ -142,6 +144,7 @@ def test_the_mean_wait_with_distant_deadlines_is_that_of_erlangs_formula():
     assert wait_s == pytest.approx(central_wait_s(requests, 4), rel=0.1)
 
 
+@pytest.mark.extended
 def test_near_deadlines_need_at_most_one_slot_more_than_in_an_ideal_queue():
     requests = poisson_requests(200, rate=1, mean_s=4)
     wanted = 0.95 * len(requests)
