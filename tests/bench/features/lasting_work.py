@@ -34,7 +34,7 @@ def standing(trial: Trial) -> None:
             a.ask_service("echo", "x", id=fresh())
 
     trial.measure([10, 150], client("files of a standing job", publish_and_follow, XARGS))
-    a.start_service("echo", Job(command=["cat"]), every_s=math.inf, guardians=3)
+    a.start_service("echo", Job(command=["sh", "-c", "cat", "sh"]), every_s=math.inf, guardians=3)
     ask(1)
     trial.measure([5, 50], client("requests to a service", ask, XARGS, requests(1, each=True)))
 
