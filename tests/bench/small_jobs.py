@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Literal, TypeAlias
+from typing import Literal, Self, TypeAlias
 
 import psutil
 from wasmtime import wat2wasm
@@ -59,6 +59,14 @@ class Star:
         self._next = 10_000_000
         (folder / "echo.wasm").write_bytes(wat2wasm(ECHO))
         (folder / "copy.wasm").write_bytes(wat2wasm(COPY))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for daemon in self.daemons:
+            daemon.kill()
+        psutil.wait_procs(self.daemons, 5)
 
     def command(self, number: int, *words: str) -> str:
         program = [sys.executable, "-P", "-c", "from meshd.cli import main; main()"]
@@ -156,11 +164,5 @@ def figures(star: Star) -> dict[str, float]:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as text:
-        mesh = Star(Path(text))
-        try:
-            print(json.dumps(figures(mesh)))  # noqa: T201 - read by the bench
-        finally:
-            for daemon in mesh.daemons:
-                daemon.kill()
-            psutil.wait_procs(mesh.daemons, 5)
+    with tempfile.TemporaryDirectory() as text, Star(Path(text)) as mesh:
+        print(json.dumps(figures(mesh)))  # noqa: T201 - read by the bench
