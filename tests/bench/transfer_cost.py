@@ -224,8 +224,10 @@ def _print_costs(console: Console, trees: dict[str, Path]) -> None:
         if shutil.which("ipfs"):
             systems["kubo"] = stack.enter_context(running_kubo_pair(folder))
         samples: dict[str, dict[str, list[Cost]]] = defaultdict(lambda: defaultdict(list))
+        turns = list(systems.items())
         for _ in range(TURNS):
-            for name, system in systems.items():
+            turns.reverse()  # No system always follows another's writes.
+            for name, system in turns:
                 for work, cost in system.costs(folder / "file").items():
                     samples[work][name].append(cost)
         peaks = [f"{max(map(_peak_mib, system.pids)):.0f} MiB" for system in systems.values()]
