@@ -252,9 +252,10 @@ class LastingFaults:
     def _dismissed_guardian(self, rng: Random) -> None:
         """Cut a guardian off before it hears of its promotion, then lose the leader for good.
 
-        The outage is long enough for that guardian to delete the job.
+        The guardian must get the job while the other is cut off, so both are the leader's
+        neighbours. The outage is long enough for that guardian to delete the job.
         """
-        for origin, near, far in self._cabled_trios(rng)[:1]:
+        for origin, near, far in self._cabled_trios(rng, is_fork=True)[:1]:
             at_s = self._scope.finish_s - 50
             if others := tuple(n for n in self._scope.names if n not in (origin, near, far)):
                 self._add("drain", Drain(nodes=others, lasting="8s"), at_s - 4)
@@ -264,8 +265,12 @@ class LastingFaults:
             self._add("isolate one", Outage(nodes=(far,), lasting="48s"), cut_s)
             self._destroy(origin, at_s + rng.uniform(2, 3))
 
-    def _cabled_trios(self, rng: Random) -> list[tuple[str, str, str]]:
-        """Return the paths of two cables that begin at a node which the mesh can do without."""
+    def _cabled_trios(self, rng: Random, *, is_fork: bool = False) -> list[tuple[str, str, str]]:
+        """Return the paths of two cables that begin at a node which the mesh can do without.
+
+        Args:
+            is_fork: Whether both cables begin at that node instead.
+        """
         import networkx as nx  # imported late, or every command would wait for it
 
         cables = nx.Graph(cable.between for cable in self._mesh.fields.get("cables", ()))
@@ -273,8 +278,8 @@ class LastingFaults:
             (origin, near, far)
             for origin in (self._expendable(rng) if cables else ())
             for near in sorted(cables.adj.get(origin, ()))
-            for far in sorted(cables[near])
-            if far != origin
+            for far in sorted(cables[origin if is_fork else near])
+            if far not in (origin, near)
         ]
 
     def _blank_guardian(self, rng: Random) -> None:

@@ -11,7 +11,7 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant, together_with
-from tests.mutants.seed_kinds import CHAINS
+from tests.mutants.seed_kinds import ABSENT_GUARDIANS, CHAINS, DISMISSED_GUARDIANS
 
 
 @mutant("a job on a single disk is accepted without a warning", Durability, "is_safe")
@@ -19,12 +19,22 @@ def always_durable(original):
     return True
 
 
-@mutant("a guardian that never received a job never votes", GuardianMemory, "proves_absence")
+@mutant(
+    "a guardian that never received a job never votes",
+    GuardianMemory,
+    "proves_absence",
+    among=ABSENT_GUARDIANS,
+)
 def absent_guardian_abstains(original):
     return lambda self, request: False
 
 
-@mutant("a guardian that has deleted a job's rows never votes", HardState, "acknowledged")
+@mutant(
+    "a guardian that has deleted a job's rows never votes",
+    HardState,
+    "acknowledged",
+    among=DISMISSED_GUARDIANS,
+)
 def dismissed_guardian_abstains(original):
     return property(lambda self: self.held if self.held.version else None)
 

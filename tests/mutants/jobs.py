@@ -23,6 +23,7 @@ from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import Phase
 from protocols.bounds import WANT_BYTES_MAX
 from tests.mutants.registry import mutant
+from tests.mutants.seed_kinds import BLACK_HOLES
 
 
 @mutant("a job is acknowledged before it is on disk", JobCoordinator, "submit")
@@ -105,7 +106,12 @@ def lease_not_renewed(original):
     return renew
 
 
-@mutant("the announcement of a result to the sink is never retried", deliveries, "DELIVERY_NS")
+@mutant(
+    "the announcement of a result to the sink is never retried",
+    deliveries,
+    "DELIVERY_NS",
+    among=BLACK_HOLES,
+)
 def result_announced_once(original):
     return 1 << 60
 

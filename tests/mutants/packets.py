@@ -5,19 +5,20 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import LinkReady, SendFrame
-from meshd.network.forwarding import clock_offsets, flow_control
+from meshd.network.forwarding import clock_offsets, encryption, flow_control
 from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.dialing import DialBackoff
 from meshd.network.forwarding.forwarder import Forwarder
 from meshd.network.forwarding.lanes import Lane
 from meshd.network.forwarding.neighbours import Neighbours
-from meshd.routing import router as routing
 from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
+from protocols.cipher import Encrypted
+from protocols.forward import covered_header
 from protocols.priority import Priority
 from protocols.types import HOUR, SECOND
 from tests.mutants.registry import mutant
-from tests.mutants.seed_kinds import OVERLOADS, WRONG_PLANS
+from tests.mutants.seed_kinds import IMPOSTORS, OVERLOADS, WRONG_PLANS
 
 
 @mutant("custody ends when a packet is sent, not when it is accepted", Forwarder, "_route")
@@ -32,9 +33,19 @@ def custody_released_before_accepted(original):
     return route
 
 
-@mutant("the source of a packet is not authenticated", routing, "is_authentic")
+@mutant("the key of any relay passes for a source's", encryption, "decrypt_packet", among=IMPOSTORS)
 def sources_not_authenticated(original):
-    return lambda packet, me, authenticator: True
+    def decrypt_packet(packet, cipher):
+        encrypted = Encrypted(packet.mac, packet.payload)
+        for hop in packet.hops:
+            payload = cipher.decrypt(
+                hop.node, packet.destination, covered_header(packet), encrypted
+            )
+            if payload is not None:
+                return replace(packet, payload=payload)
+        return original(packet, cipher)
+
+    return decrypt_packet
 
 
 @mutant("a hop leaves no stamp on the packet", Forwarder, "_stamp")

@@ -26,6 +26,7 @@ from sim.scenario.actions import (
     Slow,
     Starve,
     StopModel,
+    Swallow,
 )
 from sim.scenario.schema import Scenario
 
@@ -79,21 +80,26 @@ def _pauses_after_isolation(scenario: Scenario) -> bool:
     return len(scenario.jobs) == 1 and list(map(type, scenario.timeline)) == [Outage, Pause]
 
 
-def _may_backfill(scenario: Scenario) -> bool:
-    return any(job.name == "wide" for job in scenario.jobs)
+def _has_job(name: str) -> Callable[[Scenario], bool]:
+    """Return a test for one of the generator's aimed sequences, by the name of its job."""
+    return lambda scenario: any(job.name == name for job in scenario.jobs)
 
 
 def _slows_nodes(scenario: Scenario) -> bool:
     return Slow in map(type, scenario.timeline)
 
 
+ABSENT_GUARDIANS = SeedKind(has=_has_job("second"))
 ANY_SEEDS = SeedKind()
-BACKFILLS = SeedKind(first=BACKFILLS_FIRST_SEED, has=_may_backfill)
+BACKFILLS = SeedKind(first=BACKFILLS_FIRST_SEED, has=_has_job("wide"))
+BLACK_HOLES = SeedKind(action=Swallow)
 CHAINS = SeedKind(first=CHAIN_SEEDS.start)
 CLUSTERS = SeedKind(first=CLUSTER_FIRST_SEED)
+DISMISSED_GUARDIANS = SeedKind(has=_has_job("promoted"))
 EXECUTORS = SeedKind(action=MapCalls)
 EXPIRED_CERTIFICATES = SeedKind(has=lambda scenario: "expired word" in scenario.method)
 FLEETS = SeedKind(passes=True)
+IMPOSTORS = SeedKind(has=lambda scenario: "forged packet" in scenario.method)
 LOSSY_STREAMS = SeedKind(has=_may_reorder_letters)
 MISSED_PASSES = SeedKind(passes=True, action=Cut)
 OVERLOADS = SeedKind(overload=True)

@@ -19,6 +19,10 @@ from tests.mutants.seed_kinds import SERVICES, SLOWED_SERVICES, SeedKind
 
 LEDGERS = SeedKind(first=LEDGER_SEEDS.start)
 UPDATED_LEDGERS = SeedKind(first=LEDGER_SEEDS.start, action=UpdateServiceAction)
+KILLED_LEDGERS = SeedKind(
+    first=LEDGER_SEEDS.start,
+    has=lambda each: any(getattr(action, "causes", "") == "kill" for action in each.timeline),
+)
 BUSY_LEDGERS = SeedKind(first=LEDGER_SEEDS.start, has=lambda each: each.timeline[0].every == "1s")
 
 
@@ -81,7 +85,7 @@ def update_without_its_files(original):
     return lambda rows: original(rows)[:1]
 
 
-@mutant("a kill from outside rejects a request", Blame, "on_turn_failed", among=LEDGERS)
+@mutant("a kill from outside rejects a request", Blame, "on_turn_failed", among=KILLED_LEDGERS)
 def kill_taken_for_a_verdict(original):
     def on_turn_failed(self, node, failure, requests):
         return original(self, node, failure._replace(message="", fault=None), requests)

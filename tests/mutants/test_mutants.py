@@ -12,8 +12,11 @@ from dataclasses import replace
 import pytest
 
 from meshd.base.mesh_tables import Cable
+from sim.fuzz.generator import generate_scenario
+from sim.scenario.actions import Outage
 from sim.scenario.schema import Scenario
 from tests.mutants.hunt import MUTANTS, SCENARIOS, Catch, hunt_stored, store
+from tests.mutants.seed_kinds import DISMISSED_GUARDIANS
 from tests.stored_scenarios import StoredScenario
 
 IN_CI = (
@@ -24,6 +27,7 @@ IN_CI = (
     "dial-once",
     "letters-not-restored",
     "resident-exit-not-awaited",
+    "sources-not-authenticated",
     "state-lost-with-its-turn",
     "stop-lost-in-partition",
 )
@@ -46,6 +50,18 @@ def test_a_stored_scenario_fails_only_with_its_planted_bug(name):
     scenario = hunt_stored(name).by
     assert scenario is not None
     assert scenario.run().details == ""
+
+
+@pytest.mark.long
+def test_the_swarm_cuts_off_two_guardians_that_the_leader_reaches_directly():
+    """Otherwise the outage of one keeps the job from the other, which has nothing to delete."""
+    for seed in DISMISSED_GUARDIANS.seeds(0, 5):
+        scenario = generate_scenario(seed).scenario
+        (leader,) = (job.source for job in scenario.jobs if job.name == "promoted")
+        outages = (each for each in scenario.timeline if isinstance(each, Outage))
+        guardians = {each.nodes[0] for each in outages if each.lasting in ("0.2s", "48s")}
+        cables = {frozenset(cable.between) for cable in scenario.cables}
+        assert [frozenset((leader, name)) in cables for name in guardians] == [True, True]
 
 
 @pytest.mark.long
