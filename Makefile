@@ -141,6 +141,9 @@ NOT_ON_NODES := contourpy cycler fonttools kiwisolver matplotlib networkx pillow
   python-dateutil time-machine markdown-it-py mdurl pygments aioquic charset-normalizer grpcio \
   httpcore httpx ifaddr mypy-protobuf pylsqpack requests \
   types-protobuf types-requests urllib3 zeroconf
+# libp2p requires these, and they have no wheels. install.lock names them with a marker that never
+# holds, so that `uv tool install --overrides install.lock` leaves them out.
+OVERRIDDEN := coincurve miniupnpc
 
 lock: $(READY) ## Pin the dependencies of pyproject.toml again: for developers, users and satellites
 	$(PIN) pyproject.toml --extra dev -o requirements.lock
@@ -148,6 +151,7 @@ lock: $(READY) ## Pin the dependencies of pyproject.toml again: for developers, 
 	$(PIN) pyproject.toml --constraints install.lock -o node.lock \
 	  $(addprefix --no-emit-package=,$(RUNTIMES) $(NOT_ON_NODES))
 	printf '%s\n' $(RUNTIMES) | $(PIN) - --no-deps --constraints install.lock -o runtimes.lock
+	printf "%s ; python_version < '3.14'\n" $(OVERRIDDEN) >>install.lock
 
 clean: ## Remove .venv and all caches
 	rm -rf build tests/interop/node_modules meshd/dashboard/web/node_modules .venv .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

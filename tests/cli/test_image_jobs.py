@@ -139,7 +139,7 @@ def test_only_a_new_top_layer_crosses_the_link(alice: Path, mesh: Homes) -> None
 def python_image() -> Image:
     """Return an image with this Python and its libraries, whose entrypoint a worker must skip."""
     python = Path(sys.executable).resolve()
-    library = Path(sysconfig.get_path("stdlib"))
+    library = Path(sysconfig.get_path("stdlib")).resolve()
     unneeded = re.compile(r"/(test|site-packages|__pycache__|idlelib|tkinter|config-[^/]*)/")
     paths = [p for p in library.rglob("*.[ps][yo]") if not unneeded.search(str(p))]
     binaries = [python, *(path for path in paths if path.match("zlib.*so"))]

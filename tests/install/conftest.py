@@ -25,7 +25,9 @@ def sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for variable in ("MAKEFLAGS", "VENV"):
         monkeypatch.delenv(variable, raising=False)
     ignored = shutil.ignore_patterns(".*", "__pycache__", "tests", "build", "runs")
-    return shutil.copytree(ROOT, tmp_path / "sources", ignore=ignored)
+    sources = shutil.copytree(ROOT, tmp_path / "sources", ignore=ignored)
+    shutil.copy(ROOT / ".python-version", sources)
+    return sources
 
 
 def run(*command: str | Path, cwd: Path) -> str:

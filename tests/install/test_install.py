@@ -12,9 +12,11 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from meshd.base.distribution import OPTIONAL_MODULES, installed_version
 from meshd.examples import DIGITS
@@ -245,6 +247,14 @@ def test_users_get_the_versions_that_the_tests_run_with() -> None:
         for name in ("install.lock", "requirements.lock")
     )
     assert "fastecdsa==4.0.0" in users and users < developers
+
+
+def test_the_users_lock_overrides_what_the_project_overrides() -> None:
+    """uv reads `tool.uv` only in a checkout, so tools, wheels and Git URLs rely on the lock."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["uv"]
+    lines = (ROOT / "install.lock").read_text().splitlines()
+    locked = {Requirement(line.removesuffix("\\")) for line in lines if line[0] != " "}
+    assert set(map(Requirement, settings["override-dependencies"])) - locked == set()
 
 
 def test_the_parts_pin_what_the_complete_lock_pins() -> None:
