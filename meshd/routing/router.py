@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple, TypeAlias
 
@@ -61,6 +61,9 @@ from protocols.types import SECOND, Duration, Instant, NodeId
 
 VACATED_ROW = RowKind("vacated/", bytes.decode, RowPolicy.SOFT_STATE)
 """The empty row of a site whose node was revoked or forgotten. Its name follows."""
+
+ISLAND_NODES_MAX = 16
+"""Maximum size of a group of nodes that counts as stranded. It bounds the search for that group."""
 
 _ONLY_FOR_SUBCLASSES = (StatementAccepted, PathFound, LivenessHinted, NodeLocated)
 """The other events that a router receives, which do not change its view of the network."""
@@ -442,26 +445,52 @@ class Router(ABC):
         return any(peer == node for _, peer in self._down_links())
 
     def is_stranded(self, node: NodeId, now: Instant, memory_ns: Duration = 0) -> bool:
-        """Return whether a node has lost its neighbours, and the plan brings it no other ones.
+        """Return whether a node is on an island: a few nodes that have lost all other neighbours.
 
         Nobody is left to report such a node as missing. One that is between passes has lost nobody,
-        unless a pass over a lost neighbour has ended less than `memory_ns` ago.
+        unless a pass over a lost neighbour has ended less than `memory_ns` ago. A group with most
+        of the mesh is no island, because it is then this node that is cut off.
         """
         directory = self.directory
-        site = directory.site(node)
-        if self.plan is None or site is None:
+        if self.plan is None or directory.site(node) is None:
             return False
-        has_lost_one = self._has_lost_standing_peers(node)
-        if not (has_lost_one or self._vacated_sites or directory.verdicts):
+        if not (self._vacated_sites or directory.verdicts or self._has_lost_standing_peers(node)):
             return False
-        for contact in self.plan.contacts_of(site).ending_after(now - memory_ns):
-            peer = directory.node_at(contact.peer)
-            if peer is None or directory.is_gone(peer):
-                is_vacated = self.plan.names[contact.peer] in self._vacated_sites
-                has_lost_one |= (peer is not None or is_vacated) and contact.begin <= now
-            elif contact.finish > now:
-                return False
+        size_max = min(ISLAND_NODES_MAX, len(directory.members) // 2)
+        island = [node]
+        for member in island:  # This is a breadth-first search, so the list grows.
+            for peer in self._future_peers(member, now):
+                if peer in island or peer not in directory.members or directory.is_gone(peer):
+                    continue
+                if peer == self._me or len(island) >= size_max:
+                    return False
+                island.append(peer)
+        has_lost_one = any(self._has_lost_a_peer(each, now, memory_ns) for each in island)
         return has_lost_one and self.gossip_route(node, now) is None
+
+    def _future_peers(self, node: NodeId, now: Instant) -> Iterator[NodeId]:
+        """Yield the nodes with which a node has a link now, or a later contact in the plan."""
+        yield from self.peers_of(node, now)
+        for contact in self._contacts_ending_after(node, now):
+            if (peer := self.directory.node_at(contact.peer)) is not None:
+                yield peer
+
+    def _has_lost_a_peer(self, node: NodeId, now: Instant, memory_ns: Duration) -> bool:
+        """Return whether a node's standing links, or an open or recent contact, lead to nobody."""
+        assert self.plan is not None
+        for contact in self._contacts_ending_after(node, now - memory_ns):
+            peer = self.directory.node_at(contact.peer)
+            is_vacated = peer is None and self.plan.names[contact.peer] in self._vacated_sites
+            is_gone = peer is not None and self.directory.is_gone(peer)
+            if (is_vacated or is_gone) and contact.begin <= now:
+                return True
+        return self._has_lost_standing_peers(node)
+
+    def _contacts_ending_after(self, node: NodeId, at: Instant) -> Iterable[Contact]:
+        site = self.directory.site(node)
+        if self.plan is None or site is None:
+            return ()
+        return self.plan.contacts_of(site).ending_after(at)
 
     def _has_lost_standing_peers(self, node: NodeId) -> bool:
         """Return whether a node reports standing links, but only to gone nodes or non-members."""

@@ -110,6 +110,10 @@ JOBS = (
     Limit("output in one node's answer", "meshd.scheduler.jobs:REPORTED_TAILS_BYTES_MAX", "bytes"),
     Limit("answers about runs that a node caches", "meshd.scheduler.jobs:QUERIES_MAX"),
     Limit("results that one node stores", "meshd.scheduler.jobs:RESULTS_MAX", "", "sink-full"),
+    Limit(
+        "nodes behind a lost one, among which a sink still counts as missing",
+        "meshd.routing:ISLAND_NODES_MAX",
+    ),
     Limit("ended jobs in a node's memory", "meshd.scheduler.jobs:RECENT_JOBS_MAX"),
     Limit(
         "archived attempts at jobs", "meshd.scheduler.jobs:ARCHIVED_JOBS_MAX", "", "job-forgotten"
