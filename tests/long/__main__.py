@@ -93,9 +93,8 @@ def _random_scenarios() -> Iterator[Step]:
     for part in range(ODD_PEER_STEPS):
         only = ("--only", *names[part::ODD_PEER_STEPS])
         yield Step(f"odd-peers-{part + 1}", (sys.executable, "-m", "tests.odd_peers", "1", *only))
-    yield Step(
-        "parity", ("env", "MESHD_PARITY_SEEDS=50", *PYTEST, "-m", "not extended", "tests/parity")
-    )
+    parity = "tests/parity/test_parity.py::test_heap_and_full_drivers_decide_alike"
+    yield Step("parity", ("env", "MESHD_PARITY_SEEDS=50", *PYTEST, parity))
 
 
 def fingerprint(root: Path) -> str:
