@@ -93,6 +93,11 @@ class PayloadLost:
     node: NodeId
     """The node that dropped the packet."""
 
+    @property
+    def is_unrouted(self) -> bool:
+        """Whether the packet lacked a route that arrives in time, which a new link may bring."""
+        return self.code in ("no-route", "expires-before-arrival", "unknown-node")
+
 
 @dataclass(frozen=True, slots=True)
 class PayloadAccepted:

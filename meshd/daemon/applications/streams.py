@@ -489,7 +489,7 @@ class MeshStreams:
         out.
         """
         name = self._context.names.name_of(lost.destination)
-        if lost.code in ("no-route", "unknown-node", "expires-before-arrival"):
+        if lost.is_unrouted:
             error = MeshError("no-route", f"no route leads to {name} now")
         elif lost.code == ENCRYPTION_REQUIRED:
             message = f"a stream to {name} would not be encrypted; upgrade its older end"

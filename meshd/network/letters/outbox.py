@@ -74,9 +74,6 @@ Half of it is a wait that no longer counts as a gap. The rest allows for the age
 RETRY_BACKOFF = Backoff(SECOND, 32 * SECOND)
 """Delay before a letter is retransmitted that was refused, or whose packet was reported lost."""
 
-ROUTING_CODES = ("no-route", "expires-before-arrival", "unknown-node")
-"""The causes of a loss that a change of routes can remove."""
-
 ROUTE_BACK_NS = SECOND // 4
 """Delay between finding a new route and retransmitting a lost letter over it.
 
@@ -308,7 +305,7 @@ class LetterOutbox:
         if event.code == ENCRYPTION_REQUIRED:  # only an upgrade or a setting ends this
             self.refusals[sending.posted.letter.id] = event.code
         awaits_route = (
-            event.code in ROUTING_CODES
+            event.is_unrouted
             and RETRY_BACKOFF.delay_ns(sending.tries) == RETRY_BACKOFF.limit_ns
             and self._router.signals_new_route(sending.posted.destination)
             and not self._can_arrive(sending.posted, now)

@@ -14,7 +14,7 @@ import protocols
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import TRANSFER
 from meshd.core import Effect, PayloadLost, PayloadOffered
-from meshd.network.letters.outbox import LETTER_PORT, PACKET_NONCE_BITS, ROUTING_CODES
+from meshd.network.letters.outbox import LETTER_PORT, PACKET_NONCE_BITS
 from meshd.routing.router import Router
 from protocols.forward import PacketIds
 from protocols.letter import Receipt
@@ -74,7 +74,7 @@ class ReceiptSender:
     def on_packet_lost(self, lost: PayloadLost) -> None:
         """Keep a receipt for the next change of routes, if its packet was lost for want of one."""
         delivery = self._sent.pop(lost.packet, None)
-        if delivery is not None and lost.code in ROUTING_CODES:
+        if delivery is not None and lost.is_unrouted:
             self._waiting[delivery] = None
             if len(self._waiting) > RECEIPTS_MAX:
                 self._waiting.popitem(last=False)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 
 import protocols
-from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, ReadBlob
+from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, ReadBlob, RoutesChanged
 from meshd.network.blobs import server
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import new_context
+from meshd.routing.plan_router import PlanRouter
+from meshd.routing.router import PredictedHop, Prediction
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
@@ -85,6 +87,21 @@ def test_reads_wait_until_the_mesh_has_accepted_earlier_pieces(
     (fifth,) = read(blobs.handle(lost, T0))
     assert fifth.offset == 4 * CHUNK_BYTES_MAX
     assert blobs.handle(PayloadAccepted(first[2].packet), T0) == []
+
+
+@pytest.mark.parametrize(
+    ("code", "offsets"), [("no-route", [0]), ("expires-before-arrival", [0]), ("hop-limit", [])]
+)
+def test_a_piece_that_lacked_a_route_is_sent_when_the_route_returns(
+    code: str, offsets: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a long plan, a link that is down leaves a route over a pass that is hours away."""
+    blobs = machine()
+    (piece,) = request(blobs, 1)
+    assert blobs.handle(PayloadLost(piece.packet, "blob", FIRST, code, ME), T0) == []
+    route = Prediction(T0, ME, (PredictedHop(FIRST, T0, T0),))
+    monkeypatch.setattr(PlanRouter, "predict", lambda *_, **__: route)
+    assert [each.offset for each in read(blobs.handle(RoutesChanged(), T0 + SECOND))] == offsets
 
 
 def test_clients_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
