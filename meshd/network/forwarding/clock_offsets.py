@@ -159,8 +159,13 @@ def translated(packet: Packet, ahead_ns: Duration) -> Packet:
     return msgspec.structs.replace(packet, hops=tuple(hops))
 
 
-def ahead_of_source_ns(packet: Packet) -> Duration:
+def source_offset_ns(packet: Packet) -> Duration:
     """Return how far the clock of a packet's holder is ahead of the clock of its source."""
+    return packet.hops[0].arrived_at - packet.sent_at
+
+
+def ahead_of_source_ns(packet: Packet) -> Duration:
+    """Return `source_offset_ns`, limited to the largest correction that a relay may cause."""
     ahead_ns = packet.hops[0].arrived_at - packet.sent_at
     return ahead_ns and correction_ns(ahead_ns)
 

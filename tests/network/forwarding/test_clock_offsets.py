@@ -92,6 +92,18 @@ def test_after_a_step_a_packet_that_looks_expired_is_repeated_and_delivered() ->
     assert effects[0] == frame_to(B, Accepted(P, 2)) and is_delivered(effects)
 
 
+def test_after_several_steps_a_packet_from_the_far_future_is_repeated_and_delivered() -> None:
+    """Outdated offsets on earlier links have added up to 120 s, and B's would add another 30 s."""
+    harness = receiver()
+    now = T0 + 2 * SECOND
+    hops = (Hop(A, T0 + 150 * SECOND), Hop(B, now + 30 * SECOND))
+    early = msgspec.structs.replace(packet(), hops=hops)
+    probe = SendFrame(TO_B, protocols.LINK.encode(Heartbeat(now)))
+    assert harness.get(B, early, now) == [probe, frame_to(B, Refused(P, 2, "busy"))]
+    assert answer(harness, now, now + 30 * SECOND, now) == -30 * SECOND
+    assert is_delivered(harness.get(B, early, now + 200 * MILLISECOND))
+
+
 @pytest.mark.parametrize(("ahead_s", "frames"), [(0, 1), (30, 2), (-30, 2)])
 def test_the_end_that_only_answers_probes_too_if_a_clock_was_set(ahead_s: int, frames: int) -> None:
     now = T0 + 40 * SECOND
