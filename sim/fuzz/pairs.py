@@ -10,6 +10,7 @@ from sim.faults.registry import (
     CREDENTIAL_LIES,
     FAULTS,
     IDENTITY_LIES,
+    SHORTAGE_FAULTS,
     SICK_DISK_FAULTS,
 )
 from sim.fuzz.lasting import LASTING_FAULTS
@@ -30,7 +31,7 @@ from sim.scenario.schema import Scenario
 
 FAULT_KINDS = (
     *(*FAULTS, ANNOUNCED_OUTAGE.name, *LASTING_FAULTS, *ERRORS, OVERLOAD, THIN_LINK),
-    *(*CREDENTIAL_LIES, *IDENTITY_LIES, *SICK_DISK_FAULTS),
+    *(*CREDENTIAL_LIES, *IDENTITY_LIES, *SICK_DISK_FAULTS, *SHORTAGE_FAULTS),
 )
 """The names of all kinds of fault that the generator can draw."""
 
