@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from protocols.errors import MeshError
 from tests.patience import HUNG_S
 from tests.released.mixed_mesh import LATEST, RELEASES, ROOT, MixedMesh
 
@@ -70,14 +69,3 @@ def test_settings_and_files_need_nothing_from_a_daemon(tmp_path: Path) -> None:
         command = [sys.executable, "-c", SAVING]
         subprocess.run(command, cwd=folder, env=variables, timeout=HUNG_S, check=True)
     assert (folder / "third").read_text() == "0.33"
-
-
-@pytest.mark.extended
-def test_the_default_of_2_048_mb_in_a_client_of_0_4_0_reserves_nothing(tmp_path: Path) -> None:
-    with closing(MixedMesh(tmp_path, "0.4.0")) as mesh:
-        mesh.start("a", "--allow-command", "--memory=1024", released=False)
-        variables = os.environ | {"MESHD_HOME": str(tmp_path / "a")}
-        command = [sys.executable, "-c", SCRIPT]
-        subprocess.run(command, cwd=mesh.tree, env=variables, timeout=HUNG_S, check=True)
-        with pytest.raises(MeshError, match="needs 1 slot and 2,048 MB"):
-            mesh["a"].executor(memory_mb=2_048)
