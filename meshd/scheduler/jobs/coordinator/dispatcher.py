@@ -29,7 +29,7 @@ from meshd.scheduler.placement.widening import WIDE_RUN_NS
 from protocols.errors import InputError
 from protocols.job import Accept, Decline, Finished, ShardMessage
 from protocols.jobspec import JobSpec, StageSpec
-from protocols.types import SECOND, Duration, Instant, JobId, NodeId
+from protocols.types import SECOND, Instant, JobId, NodeId
 
 OFFERS_MAX = 64
 """Maximum number of one job's shards that are being placed or awaiting acceptance at a time.
@@ -266,10 +266,8 @@ class ShardDispatcher:
         if shard not in job.gangs and (room_at := self._grants.backlogged(now).get(node)):
             job.on_backlog(room_at, node)
             return []
-        if shard not in job.gangs and (excess_ns := self._book_link(job, placement, node, now)):
-            # The measured rate may be far too low, so the pause at most doubles the job's age.
-            pause_ns = min(excess_ns, now - job.row.submitted_at)
-            job.on_backlog(now + max(LINK_RETRY_NS, pause_ns), node)
+        if shard not in job.gangs and (retry_at := self._book_link(job, placement, node, now)):
+            job.on_backlog(retry_at, node)
             return []
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = offers.pushed(job, shard, node)
@@ -279,8 +277,8 @@ class ShardDispatcher:
 
     def _book_link(
         self, job: ActiveJob, placement: ShardPlacement, node: NodeId, now: Instant
-    ) -> Duration:
-        """Add a shard's inputs to their link's backlog, or return by how much they would be late.
+    ) -> Instant | None:
+        """Add a shard's inputs to their link's backlog, or return the time to retry a full link.
 
         A job that has begun is never turned away. No job gives way to a lower priority, or to a
         user who has had more than twice as much.
@@ -288,11 +286,12 @@ class ShardDispatcher:
         lot = placement.lot
         size_bytes = holders.sent_bytes(self._context, lot, node, now) if lot.size_bytes else 0
         if not size_bytes or size_bytes <= pushed_bytes_max(self._rates.to_bps(node, now)):
-            return 0
+            return None
         neighbour = self._context.router.first_hop_to(node, now)
         if neighbour is None:
-            return 0
-        own = Inputs(size_bytes, job.row.spec.priority, job.user)
+            return None
+        wait = job.watches[placement.shard].wait_for_link(now)
+        own = Inputs(size_bytes, job.row.spec.priority, job.user, wait)
         piece_ns = self._rates.blocking_ns(node, now)
         used_ns = self._waits.queue.shares.used_ns
 
@@ -304,6 +303,9 @@ class ShardDispatcher:
             # On a thin route, the offer and the request for the output each wait behind a piece.
             slack_ns = job.deadline - now - lot.work_ns - lot.tail_ns - 2 * piece_ns
             if delay_ns is not None and delay_ns > slack_ns:
-                return delay_ns - slack_ns
+                # The measured rate may be far too low, so the pause at most doubles the job's age.
+                pause_ns = min(delay_ns - slack_ns, now - job.row.submitted_at)
+                wait.until = now + max(LINK_RETRY_NS, pause_ns)
+                return wait.until
         self._backlog.add(neighbour, node, own, piece_ns, now)
-        return 0
+        return None

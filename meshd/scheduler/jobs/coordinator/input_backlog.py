@@ -31,12 +31,21 @@ SHARDS_MAX = 128
 
 
 @dataclass(slots=True)
+class LinkWait:
+    """The time in which a shard was kept off a busy link, or its inputs were crossing that link."""
+
+    since: Instant
+    until: Instant
+
+
+@dataclass(slots=True)
 class Inputs:
     """The bytes that a node has yet to fetch for one shard."""
 
     size_bytes: int
     priority: int
     user: str
+    wait: LinkWait
 
 
 @dataclass(slots=True)
@@ -85,6 +94,8 @@ class InputBacklog:
             link.since = (link.since + now) // 2
             link.sent_bytes //= 2
         left = link.inputs[node]
+        for each in left:
+            each.wait.until = now
         while left and left[0].size_bytes <= size_bytes:
             size_bytes -= left.popleft().size_bytes
         if left:

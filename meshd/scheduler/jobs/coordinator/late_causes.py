@@ -2,7 +2,8 @@
 
 The analysis follows the shard that is furthest behind. Holders do not report when a shard starts,
 so the time up to its latest possible start is divided by what limited its node meanwhile. If the
-node had a free slot and power, the shard is taken to have waited for its inputs.
+node had a free slot and power, the shard is taken to have waited for its inputs. So it is while the
+coordinator sent those or kept them off a busy link, since a node's reports may be seconds old.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from itertools import islice, pairwise
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.routing.route_rates import link_rates_bps
 from meshd.scheduler.jobs.coordinator import stages
+from meshd.scheduler.jobs.coordinator.input_backlog import LinkWait
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.node_limits import SHORTAGE_CAUSES, NodeLimits
 from meshd.scheduler.jobs.coordinator.setback_table import Cause
@@ -132,7 +134,15 @@ class LateAnalysis:
         gap_ns = self._gap_ns(self._me, node, self._begin, until)
         self._delays[LateCause.NO_CONTACT] += share * gap_ns
         self._limits.observe(node, self._now)
-        for limit, time_ns in self._limits.times(node, self._begin + gap_ns, until).items():
+        begin = self._begin + gap_ns
+        wait = self._job.watches[number].link_wait or LinkWait(begin, begin)
+        link_begin, link_end = (max(begin, min(at, until)) for at in (wait.since, wait.until))
+        spans = [
+            *self._limits.times(node, begin, link_begin).items(),
+            (None, link_end - link_begin),
+            *self._limits.times(node, link_end, until).items(),
+        ]
+        for limit, time_ns in spans:
             if time_ns and (cause := limit or self._input_cause(number, node)):
                 self._delays[cause] += share * time_ns
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from meshd.scheduler.jobs.coordinator.input_backlog import QUIET_NS, LinkWait
 from meshd.scheduler.jobs.coordinator.lease_deadline import LEASE_NS
 from meshd.scheduler.jobs.coordinator.setback_table import SetbackHistory
 from meshd.scheduler.placement.forecast import Booking
@@ -53,6 +54,8 @@ class ShardWatch:
     """Time of the shard's latest offer if that was part of a batch, otherwise 0."""
     claimed_epoch: int | None = None
     """Epoch under which the holder claimed the shard, or None if the lease began with an offer."""
+    link_wait: LinkWait | None = None
+    """The shard's latest wait for a link from this node, or None if it has no inputs to send."""
 
     def on_offered(
         self, work_ns: Duration, lease_ns: Duration, booking: Booking | None, *, awaits_input: bool
@@ -100,6 +103,12 @@ class ShardWatch:
     def on_auctioned(self, begins_at: Instant) -> None:
         self.batched_at = 0
         self.begins_at = max(self.begins_at, begins_at)
+
+    def wait_for_link(self, now: Instant) -> LinkWait:
+        """Return the shard's wait for a link, which is a new one unless the last has just ended."""
+        if self.link_wait is None or now > self.link_wait.until + QUIET_NS:
+            self.link_wait = LinkWait(now, now)
+        return self.link_wait
 
     def on_batched(self, now: Instant) -> None:
         self.batched_at = now
