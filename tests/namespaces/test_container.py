@@ -32,7 +32,7 @@ from tests.namespaces.network import NEEDS_NAMESPACES, Network
 pytestmark = NEEDS_NAMESPACES
 
 FILES = ROOT / "docs/container"
-PYTHON = Path(sys.base_prefix)
+PYTHON = Path(sys.base_prefix).resolve()
 
 
 class Image:

@@ -42,6 +42,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     },
     **{word: [{"do": word, **BRIEFLY}, JOB] for word in ("fill-disk", "falsify", "rollback")},
     **{word: [{"do": word, **B}, JOB] for word in ("destroy", "revoke", "fail-commit")},
+    "starve": [JOB, {"do": "starve", **BRIEFLY}],
     "share-cpu": [JOB, {"do": "share-cpu", **BRIEFLY}],
     "flip-bit": [JOB, {"do": "flip-bit", "nodes": "a", "blob": "program"}],
     "reboot": [JOB, {"do": "reboot", "by": "-40d", **BRIEFLY}],
@@ -51,6 +52,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
         for fault, word in (
             *(("kill", "restart"), ("drain", "undrain"), ("outage", "restore")),
             *(("pause", "resume"), ("fill-disk", "clear-disk"), ("swallow", "behave")),
+            ("starve", "relieve"),
         )
     },
     "submit": [JOB],

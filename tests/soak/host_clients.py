@@ -145,7 +145,16 @@ class Clients:
                 or any(letter["name"] in names for letter in client.get("/v1/letters"))
             ):
                 return False
-        return True
+        return not any(self._is_running(host, job) for host in self.members for job in self._jobs)
+
+    def _is_running(self, host: int, job: str) -> bool:
+        """Ask for one job, since a guardian that does not lead it leaves it out of its list.
+
+        One that was cut off when the job ended hears of that only at the leader's next attempt.
+        """
+        with suppress(MeshError):
+            return Mesh(self.home(host)).job(job)["status"] == "running"
+        return False
 
     def final_reads(self) -> None:
         """Read every job, mailbox and model at every member. No other client may be running."""

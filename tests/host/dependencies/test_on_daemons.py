@@ -50,7 +50,7 @@ Its last argument is a port that is open on the node's loopback interface.
 
 CLIENT = """import importlib.util, helper
 from meshd.client import Job, Mesh
-assert not any(map(importlib.util.find_spec, ["trio", "numpy", "packaging", "typer"]))
+assert not any(map(importlib.util.find_spec, ["trio", "numpy", "typer"]))
 def version(_):
     import greeter
     return greeter.VERSION
@@ -154,11 +154,11 @@ def test_function_job_returns_values_in_order_and_reports_the_failing_item(folde
 
 
 @pytest.mark.extended
-def test_client_needs_only_three_packages_and_its_job_outlives_it(folder: Path) -> None:
+def test_client_needs_only_a_few_packages_and_its_job_outlives_it(folder: Path) -> None:
     """Links stand in for `pip install`, which `tests/install` runs as the manual says."""
     venv.create(folder / "venv", symlinks=True)
     (packages,) = folder.glob("venv/lib/*/site-packages")
-    for name in ("meshd", "protocols", "msgspec", "cloudpickle"):
+    for name in ("meshd", "protocols", "msgspec", "cloudpickle", "packaging"):
         spec = find_spec(name)
         assert spec is not None and spec.origin is not None
         (packages / name).symlink_to(Path(spec.origin).parent)

@@ -87,12 +87,7 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
     origin = typing.get_origin(kind)
     args = get_args(kind)
     if origin is typing.Annotated:
-        length_max = next((m.max_length for m in args[1:] if isinstance(m, msgspec.Meta)), None)
-        if typing.get_origin(args[0]) is tuple and getattr(args[1], "min_length", None):
-            return values(args[0]).filter(lambda items: len(items) >= args[1].min_length)
-        if args[0] is int and (highest := getattr(args[1], "le", None) or 60) < 60:
-            return st.integers(1, highest)
-        return st.binary(max_size=length_max or 60) if args[0] is bytes else values(args[0])
+        return bounded_values(*args)
     if origin is Literal:
         return st.sampled_from(args)
     if origin in (typing.Union, types.UnionType):
@@ -108,6 +103,18 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
     hints = get_type_hints(kind, include_extras=True).items()
     fields = {name: hint for name, hint in hints if typing.get_origin(hint) is not typing.ClassVar}
     return st.builds(kind, **{name: values(hint) for name, hint in fields.items()})
+
+
+def bounded_values(kind: Any, *notes: Any) -> st.SearchStrategy[Any]:
+    """Return a Hypothesis strategy for the arguments of an `Annotated` type."""
+    bounds = next((each for each in notes if isinstance(each, msgspec.Meta)), msgspec.Meta())
+    if typing.get_origin(kind) is tuple and bounds.min_length:
+        return values(kind).filter(lambda items: len(items) >= bounds.min_length)
+    if kind is int:
+        return st.integers(1, min(bounds.le or 60, 60))
+    if kind is float:
+        return st.floats(0.5, min(bounds.le or 900.0, 900.0))
+    return st.binary(max_size=bounds.max_length or 60) if kind is bytes else values(kind)
 
 
 def new_plan(minutes: int = 10) -> ContactPlan:
