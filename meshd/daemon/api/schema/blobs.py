@@ -111,6 +111,8 @@ class FetchReport(msgspec.Struct):
     code: str
     """Error code if `event` is `failed`; otherwise empty."""
     event: Literal["progress", "stored", "failed"]
-    """`progress` during the download, then `stored` or `failed`."""
+    """`progress` during the download, then `stored` or `failed`. `stored` repeats every second,
+    and the blob is held, until the client closes the response or ten minutes have passed.
+    """
     obstacle: str = ""
     """Why no data is arriving from the source, as a sentence; empty if no cause is known."""
