@@ -5,7 +5,7 @@ has one behaviour and never reads this number. An earlier recording therefore re
 first decision that has changed, and `meshsim replay` names the release that repeats it exactly.
 """
 
-REVISION = 11
+REVISION = 12
 """The revision that this code implements, and writes into new recordings."""
 
 RELEASE_OF_REVISION = {
@@ -19,5 +19,6 @@ RELEASE_OF_REVISION = {
     8: "0.8.0",
     9: "0.9.0",
     10: "0.10.0",
+    11: "0.11.0",
 }
 """The release that implements each earlier revision exactly. Revision 1 was never released."""

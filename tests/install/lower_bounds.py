@@ -60,7 +60,7 @@ SMOKE_TESTS = {
 
 REPRODUCTIONS = (
     "tests/experiments/test_released_experiments.py"
-    "::test_a_script_of_a_release_takes_the_same_way[0.10.0-leader-lost]",
+    "::test_a_script_of_a_release_takes_the_same_way[0.11.0-leader-lost]",
     "tests/host/adapters/test_packet_auth.py",
     "tests/released/test_recordings.py"
     "::test_a_recording_opens_whole_and_replays_up_to_the_first_changed_decision",

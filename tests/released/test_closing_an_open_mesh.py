@@ -1,4 +1,4 @@
-"""Real daemons of an open mesh of the last release are upgraded, with one visit to each."""
+"""Real daemons of the last release that have no operator are upgraded, with one visit to each."""
 
 from __future__ import annotations
 
@@ -15,16 +15,18 @@ from meshd.host.adapters.trust_files import ADOPTED
 from tests.cli.conftest import WITHIN_S, meshd
 from tests.patience import until
 from tests.released.diary_program import LOUD_DIARY, add_to_diary, await_status, deploy
-from tests.released.mixed_mesh import LATEST, MixedMesh
+from tests.released.mixed_mesh import LATEST, MixedMesh, allow_only
 
 pytestmark = pytest.mark.long
 
 
 @pytest.fixture
 def mesh(tmp_path: Path) -> Iterator[MixedMesh]:
-    """The open chain ground - relay - far, and an open stranger who is not linked."""
-    with closing(MixedMesh(tmp_path, LATEST, is_closed=False)) as mixed:
+    """The chain ground - relay - far, which was open, and a stranger who would link to it."""
+    members = [tmp_path / name for name in ("ground", "relay", "far")]
+    with closing(MixedMesh(tmp_path, LATEST)) as mixed:
         for name in ("ground", "relay", "far", "stranger"):
+            allow_only(tmp_path / name, members)
             mixed.start(name, "--allow-command", released=True)
         for name in ("ground", "far"):
             mixed[name].connect(mixed.address("relay"))
@@ -68,8 +70,6 @@ def test_the_doctors_command_closes_the_mesh_in_any_order_of_visits(mesh: MixedM
     ground = mesh["ground"]
     deploy(ground.start_resident, "diary", on=["far"])
     await_status(ground, "diary", "running")
-    (sandbox,) = findings(mesh, "upgrade")
-    assert "far" in sandbox["found"] and "diary" in sandbox["found"]
 
     # A restart makes the ground forget the node that is away, as a day without news would.
     assert meshd("down", home=mesh.folder / "far").code == 0
@@ -104,7 +104,7 @@ def test_the_doctors_command_closes_the_mesh_in_any_order_of_visits(mesh: MixedM
     mesh.start("far", released=True)
     assert runs_on(mesh, "far")
     assert add_to_diary(ground, b"back", on="far") == b"old BACK"
-    assert "not-allowed" in refusal(mesh, "stranger", "far")
+    assert "no-certificate" in refusal(mesh, "stranger", "far")
     assert (
         meshd("operator", "revoke", mesh.facts["far"]["id"], home=mesh.folder / "ground").code == 0
     )

@@ -26,17 +26,18 @@ FOLDER = Path(__file__).parent
 RECORDINGS = {str(path.relative_to(FOLDER)): release_of(path) for path in frozen_files("*.rec")}
 """The release that has made each recording."""
 
-FIRST_CHANGED = {
+FIRST_CHANGED = {"0.10.0/London.rec": (43, "JobSubmitted")}
+"""For each recording, the number and type of the first event to which a node now reacts otherwise.
+
+A node stores its steady clock as it starts, which no release before 0.5.0 did. Its handshake offers
+runs of pieces, which no release before 0.10.0 did. It gives no work to a node of 0.10.0.
+A recording that is not listed must replay to its end.
+"""
+FIRST_CHANGED |= {
     name: (2 if name.endswith("refusals.rec") else 6, "LinkUp")
     for name, release in RECORDINGS.items()
     if release < Version("0.10.0")
 } | {name: (1, "Started") for name, release in RECORDINGS.items() if release < Version("0.5.0")}
-"""For each recording, the number and type of the first event to which a node now reacts otherwise.
-
-A node stores its steady clock as it starts, which no release before 0.5.0 did. Its handshake offers
-runs of pieces, which no release before 0.10.0 did.
-A recording that is not listed must replay to its end.
-"""
 
 
 @pytest.mark.parametrize("name", RECORDINGS)

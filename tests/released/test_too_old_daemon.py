@@ -1,4 +1,4 @@
-"""A real daemon of release 0.8.0 is named as too old and gets no work, but it still relays."""
+"""A real daemon of release 0.10.0 is named as too old and gets no work, but it still relays."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TROUBLE = ("Traceback", "bad-", "unknown-message", "row-set-aside")
 
 def test_it_relays_and_receives_letters_but_gets_no_work(tmp_path: Path) -> None:
     """The old daemon is the only path between two new ones, and has the most slots."""
-    with closing(MixedMesh(tmp_path, "0.8.0")) as mesh:
+    with closing(MixedMesh(tmp_path, "0.10.0")) as mesh:
         mesh.start("old", "--allow-command", "--slots=8", released=True)
         for name in ("near", "far"):
             mesh.start(name, "--allow-command", "--slots=1", released=False)
@@ -28,7 +28,7 @@ def test_it_relays_and_receives_letters_but_gets_no_work(tmp_path: Path) -> None
         until(lambda: all(working(mesh, name) == 3 for name in mesh.facts), WITHIN_S)
         near = mesh["near"]
 
-        for command, words in (("nodes", "must be upgraded"), ("doctor", "older than 0.10.0")):
+        for command, words in (("nodes", "must be upgraded"), ("doctor", "older than 0.11.0")):
             lines = meshd(command, home=tmp_path / "near").out.splitlines()
             (line,) = (each for each in lines if words in each)
             assert "old" in line.replace(";", " ").split()

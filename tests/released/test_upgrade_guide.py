@@ -27,7 +27,15 @@ from tests.cli.ledger_program import LEDGER
 from tests.patience import HUNG_S, until
 from tests.released.diary_program import LOUD_DIARY, add_to_diary, await_status, deploy
 from tests.released.large_transfer import MARK_RUNS, RATE_MBPS, SIZE_BYTES, LargeTransfer
-from tests.released.mixed_mesh import LATEST, NO_TELEMETRY, RELEASES, ROOT, certify, released_tree
+from tests.released.mixed_mesh import (
+    LATEST,
+    NO_TELEMETRY,
+    RELEASES,
+    ROOT,
+    allow_only,
+    certify,
+    released_tree,
+)
 
 pytestmark = [pytest.mark.long, pytest.mark.extended]
 
@@ -132,6 +140,8 @@ def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Ma
             work = ("--allow-command", f"--slots={SLOTS}", f"--emulate-rate-mbps={RATE_MBPS}")
             if request.param == "closed":
                 certify(machine.home, site)
+            else:
+                allow_only(machine.home, [each.home for each in machines])
             machine.run("up", "--detach", "--name", machine.name, *site, *work)
         for number, machine in enumerate(machines):
             address = Mesh(machines[number - 1].home).status()["addresses"][0]

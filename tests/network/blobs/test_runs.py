@@ -15,7 +15,7 @@ from meshd.network.blobs.paths import WINDOW_BASE
 from meshd.network.blobs.turns import shared_link
 from meshd.network.forwarding import neighbours, standing_links
 from protocols.bounds import CHUNK_BYTES_MAX, RUN_BYTES_MAX
-from protocols.features import NODE_FEATURES, V10
+from protocols.features import NODE_FEATURES, OLDEST_PEER
 from protocols.forward import RoutedPacket
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
 from sim.world import World
@@ -137,7 +137,7 @@ def test_a_blob_arrives_whole_after_a_node_dies_in_a_run(victim: str) -> None:
 
 def restart_as_earlier_release(world: World, name: str) -> None:
     world.kill(name)
-    features = tuple(each for each in NODE_FEATURES if each != V10)
+    features = tuple(each for each in NODE_FEATURES if each != OLDEST_PEER)
     world.host(name).config = replace(world.host(name).config, features=features)
     world.restart(name)
     world.run_for(10 * SECOND)

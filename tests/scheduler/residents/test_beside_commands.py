@@ -16,7 +16,7 @@ from meshd.scheduler.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.scheduler.jobs.states import JobRow, JobStatus, encode_job_row
 from meshd.scheduler.placement.job_keys import beside_faults
 from protocols.errors import MeshError
-from protocols.features import V10
+from protocols.features import OLDEST_PEER
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec
 from protocols.types import SECOND
 from tests.scheduler.residents.resident_fleet import Fleet, running
@@ -99,11 +99,11 @@ def test_a_command_is_one_plain_shard_on_one_node(change) -> None:
 def test_a_node_that_is_too_old_is_refused_by_name() -> None:
     fleet = running()
     host = fleet.world.host("b")
-    features = tuple(name for name in host.config.features if name != V10)
+    features = tuple(name for name in host.config.features if name != OLDEST_PEER)
     host.config = with_fields(host.config, features=features)
     fleet.reboot("b")
     fleet.wait(60)
-    with pytest.raises(MeshError, match=r"b: its release of meshd is older than 0\.10\.0"):
+    with pytest.raises(MeshError, match=r"b: its release of meshd is older than 0\.11\.0"):
         fleet.ask(JobSubmission("mend", command_for(fleet)))
 
 

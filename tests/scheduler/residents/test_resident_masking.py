@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import html
 import json
 import random
@@ -28,8 +27,6 @@ from meshd.scheduler.residents.secrets import (
     remember,
     split_unfinished,
 )
-from protocols.errors import MeshError
-from protocols.features import V11
 from protocols.jobspec import SECRET_CHARS_MAX, JobSpec, ResidentSpec, ShardSpec
 from protocols.resident import LOG_CHARS_MAX
 from sim.engine.modelled_residents import resident_command
@@ -165,22 +162,6 @@ def test_long_values_are_forgotten_sooner() -> None:
     old = [str(number) * SECRET_CHARS_MAX for number in range(MASKED_CHARS_MAX // SECRET_CHARS_MAX)]
     spec = JobSpec("fire", "command", (ShardSpec(),), env=secret(KEY))
     assert remember(old, spec) == (*old[1:], KEY)
-
-
-def test_a_node_of_release_0_10_0_never_gets_a_secret_that_it_cannot_decode() -> None:
-    fleet = Fleet()
-    order_secret(fleet, "a" * 2_000, updates=False)
-    fleet.wait(12)
-    host = fleet.world.host("b")
-    features = tuple(name for name in host.config.features if name != V11)
-    host.config = dataclasses.replace(host.config, features=features)
-    fleet.lose_disk("b")
-    fleet.wait(120)
-    assert fleet.shown()["b"].state == "kind-not-allowed"
-    assert not fleet.world.node("b").residents.member.copies
-    with pytest.raises(MeshError, match=r"needs meshd 0\.11\.0 or later on b;"):
-        order_secret(fleet, "b" * 1_025, updates=True)
-    order_secret(fleet, "b" * 1_024, updates=True)
 
 
 @pytest.mark.parametrize("width", [64, 10_000])
