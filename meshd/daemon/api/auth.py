@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import time
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, TypeAlias, get_args
@@ -35,7 +36,7 @@ WORK: tuple[Permission, ...] = ("submit", "put")
 """The permissions that a libp2p client needs to run jobs, which `grant` gives by default."""
 
 TIME_MAX_NS = 200 * MILLISECOND
-"""Time limit for evaluating a capability.
+"""Limit on the CPU time for evaluating a capability.
 
 Evaluation takes about 1 ms. The library's default limit is also 1 ms, which would reject valid
 tokens at random on a busy machine.
@@ -276,11 +277,29 @@ class Capability:
             limits.max_facts = FACTS_MAX
             limits.max_iterations = ITERATIONS_MAX
             builder.set_limits(limits)
-            builder.build(self._token).authorize()
+            _authorize(builder, self._token)
         except _FAULTS as error:
             reasons = _explain(str(error), request, shards) or str(error)
             message = f"the capability does not allow this: {reasons}"
             raise MeshError("capability-refused", message) from None
+
+
+def _authorize(builder: biscuit_auth.AuthorizerBuilder, token: biscuit_auth.Biscuit) -> None:
+    """Evaluate a token, and raise the library's error if it is refused.
+
+    The library's time limit counts wall time. A failed evaluation during which the daemon has
+    stalled is therefore repeated, until the token has really used that much CPU time.
+    """
+    cpu_deadline = time.thread_time_ns() + TIME_MAX_NS
+    while True:
+        wall_deadline = time.monotonic_ns() + TIME_MAX_NS
+        try:
+            builder.build(token).authorize()
+        except biscuit_auth.AuthorizationError:
+            if time.monotonic_ns() < wall_deadline or time.thread_time_ns() >= cpu_deadline:
+                raise
+        else:
+            return
 
 
 def _explain(failure: str, request: AccessRequest, shards: int) -> str:

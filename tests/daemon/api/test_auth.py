@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
+from types import SimpleNamespace
+
 import biscuit_auth
 import pytest
 
@@ -104,6 +107,41 @@ def test_only_operators_that_are_trusted_can_grant() -> None:
 def test_a_check_over_its_time_limit_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(capabilities, "TIME_MAX_NS", 0)
     assert code(grant(SEED, WIDE), SUBMIT) == "capability-refused"
+
+
+@pytest.mark.parametrize(
+    ("stalls", "cpu_share", "expected"), [(1, 0, "ok"), (5, 0, "ok"), (5, 1, "capability-refused")]
+)
+def test_only_cpu_time_counts_against_a_token(monkeypatch, stalls, cpu_share, expected):
+    """The first evaluations run into the library's limit on wall time, which is set to nothing."""
+    token = grant(SEED, WIDE)
+    passed_ns = 0
+    evaluations = itertools.count()
+
+    class StallingBuilder:
+        def __init__(self, *arguments):
+            self._builder = real_builder(*arguments)
+            self.limits = self._builder.limits
+
+        def set_limits(self, limits):
+            self._time = limits.max_time
+
+        def build(self, biscuit):
+            nonlocal passed_ns
+            is_stalled = next(evaluations) < stalls
+            passed_ns += is_stalled * capabilities.TIME_MAX_NS
+            limits = self.limits()
+            limits.max_time = self._time * (not is_stalled)
+            self._builder.set_limits(limits)
+            return self._builder.build(biscuit)
+
+    real_builder = biscuit_auth.AuthorizerBuilder
+    clocks = SimpleNamespace(
+        monotonic_ns=lambda: passed_ns, thread_time_ns=lambda: cpu_share * passed_ns
+    )
+    monkeypatch.setattr(biscuit_auth, "AuthorizerBuilder", StallingBuilder)
+    monkeypatch.setattr(capabilities, "time", clocks)
+    assert code(token, SUBMIT) == expected
 
 
 def test_a_token_with_costly_rules_is_refused() -> None:
