@@ -12,6 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import mkdtemp
 
+from meshd.host.adapters.processes import expendable
+
 HOG = "import sys; held = b'x' * int(sys.stdin.readline()); print(flush=True); sys.stdin.read()"
 """A program that holds as many bytes as its first line of input says, until its input ends."""
 
@@ -43,6 +45,14 @@ class ControlGroup:
         """Return the memory of the group that the kernel cannot drop."""
         sizes = dict(map(str.split, self.read("memory.stat").splitlines()))
         return int(sizes.get("anon") or sizes["rss"]) + int(sizes["shmem"])
+
+    def provoke_kill(self) -> None:
+        """Have the kernel kill a new process of the group, which takes more than its limit."""
+        command = expendable([sys.executable, "-S", "-c", HOG])
+        with subprocess.Popen(command, stdin=subprocess.PIPE) as hog:
+            self.add(hog.pid)
+            hog.communicate(b"%d\n" % (2 * int(self._limit.read_text())))
+        assert hog.returncode == -signal.SIGKILL
 
     @contextmanager
     def hog(self, size: int) -> Iterator[None]:

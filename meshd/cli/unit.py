@@ -39,6 +39,7 @@ TimeoutStartSec=120
 TimeoutStopSec=30
 KillMode=mixed
 OOMPolicy=continue
+Delegate=yes
 UMask=0077
 NoNewPrivileges=yes
 ProtectSystem=strict
@@ -103,7 +104,10 @@ def unit(
 
 
 def _systemd(service: _Service, config: Config) -> str:
+    from meshd.host.adapters.control_groups import DELEGATED_VARIABLE  # imports psutil
+
     home = str(service.home)
+    environment = service.environment | {DELEGATED_VARIABLE: "1"}
     files = (config.certificate, *config.trust, *config.catalog, *config.bookings)
     shares = list(map(Share.parse, config.share))
     paths = (home, sys.executable, __file__, *files, *(f"{each.path}/" for each in shares))
@@ -112,7 +116,7 @@ def _systemd(service: _Service, config: Config) -> str:
     script = 'test -e "$0" || exec install -d -m 700 "$@" "$0"'
     return SYSTEMD.format(
         user=f"\nUser={service.user}" if service.user else "",
-        environment=" ".join(_word(f"{k}={v}") for k, v in service.environment.items()),
+        environment=" ".join(_word(f"{k}={v}") for k, v in environment.items()),
         make_home=_command_line(["/bin/sh", "-c", script, home, *owner]),
         start=_command_line(up_command(service.home, {})),
         home=_word(home),

@@ -38,6 +38,18 @@ QUIET_MARGIN = 0.05
 OWN_SHARE = 2 / 3
 """Share of the free memory that a run must be seen to take. Samples miss the last part of it."""
 
+RESERVED_MEMORY_BYTES = 256 << 20
+"""Memory that runs must leave free below a limit that would strike the daemon too."""
+
+RESERVED_MEMORY_SHARE = 1 / 8
+"""Share of a small limit that is reserved in place of `RESERVED_MEMORY_BYTES`."""
+
+START_TASKS = 4
+"""Number of free tasks below which their lack explains a failure. RLIMIT_NPROC has no counter."""
+
+TASK_MARGIN_SHARE = 0.1
+"""Largest share of RLIMIT_NPROC that may have been freed between a refused task and a sample."""
+
 
 class KernelCounts(NamedTuple):
     """The kernel's counters for the daemon's control group. They do not name a process."""
@@ -78,6 +90,23 @@ def shortage_between(before: KernelCounts, after: KernelCounts) -> str:
 def tasks_per_run(capacity: int) -> int:
     """Return the number of processes and threads that one run may have, of a node's `capacity`."""
     return capacity - min(capacity // 2, RESERVED_TASKS_MAX)
+
+
+def task_margin(capacity: int, own: int) -> int:
+    """Return the number of free tasks under RLIMIT_NPROC below which a run counts as harmed.
+
+    A process that is refused a task usually exits, so a sample seldom sees the limit itself.
+
+    Args:
+        capacity: The user's RLIMIT_NPROC.
+        own: The number of the run's tasks. The more it has, the more of them may just have ended.
+    """
+    return max(START_TASKS, min(own, int(TASK_MARGIN_SHARE * capacity)))
+
+
+def reserved_memory(capacity: int) -> int:
+    """Return the bytes that runs must leave free below a limit that they share with the daemon."""
+    return min(RESERVED_MEMORY_BYTES, int(RESERVED_MEMORY_SHARE * capacity))
 
 
 def too_many_tasks(capacity: int) -> MeshError:

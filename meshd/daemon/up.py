@@ -35,6 +35,7 @@ from meshd.host.adapters.lost_store import STORE
 from meshd.host.adapters.terminal import working
 from meshd.host.adapters.threads import ThreadReserve
 from meshd.host.config import Config
+from meshd.host.workers.memory_guard import guard_memory
 from protocols.errors import MeshError
 
 if TYPE_CHECKING:
@@ -190,6 +191,7 @@ async def _main(
         tell("meshd: warning: this daemon deliberately corrupts some results (--upsets)")
     async with trio.open_nursery() as nursery:
         await nursery.start(_stop_on_signal, daemon, tell)
+        await nursery.start(guard_memory, shared.pool.shortages)
         await nursery.start(shared.pool.run)
         async with trio.open_nursery() as life:
             with working("meshd: predicting contacts" if daemon.plan_source else "meshd: starting"):

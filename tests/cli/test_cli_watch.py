@@ -216,7 +216,7 @@ def test_the_unit_starts_this_program_for_this_home(tmp_path: Path) -> None:
     user_unit = meshd("unit", home=tmp_path).out
     assert f"-m meshd.cli up --home {tmp_path}\n" in user_unit
     assert "Type=notify\n" in user_unit and f"ReadWritePaths={tmp_path}\n" in user_unit
-    assert "\nOOMPolicy=continue\n" in user_unit
+    assert "\nOOMPolicy=continue\nDelegate=yes\n" in user_unit
     system_unit = meshd("unit", "--system", home=tmp_path).out
     assert "WantedBy=multi-user.target" in system_unit
     assert f"\nUser={getpass.getuser()}\n" in system_unit and "User=" not in user_unit

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import time
 from contextlib import ExitStack, contextmanager
 
@@ -93,6 +95,27 @@ def test_a_shard_waits_for_the_memory_of_another_program_and_spares_a_resident_o
         assert ended(mesh, job)["status"] == "completed"
         assert mesh.result(job) == [b"10\n"]
         assert mesh.resident("camera")["nodes"][0]["restarts"] == 0
+
+
+def test_a_call_whose_subprocess_is_killed_returns_nothing(tmp_path):
+    """The call answers within microseconds of the kill, long before its worker's next sample."""
+
+    def count():
+        detect = 'print("ship", flush=True); frame = b"x" * (400 << 20); print("ship")'
+        return int(subprocess.check_output(["sh", "-c", 'python3 -c "$0" | wc -l', detect]))
+
+    with limited_daemon(tmp_path, "memory", 320 << 20) as (mesh, _), mesh.executor(1) as pool:
+        assert pool.submit(count).exception() is not None
+
+
+def test_an_executors_worker_outlives_the_kill_of_another_run(tmp_path):
+    def mark():
+        return os.environ.setdefault("MARK", os.urandom(8).hex())
+
+    with limited_daemon(tmp_path, "memory", 400 << 20) as (mesh, group), mesh.executor(1) as pool:
+        before = pool.submit(mark).result()
+        group.provoke_kill()
+        assert pool.submit(mark).result() == before
 
 
 def test_an_update_that_leaks_processes_is_rolled_back(tmp_path):

@@ -14,8 +14,9 @@ import math
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 import trio
 from msgspec.structs import replace
@@ -23,6 +24,7 @@ from msgspec.structs import replace
 from meshd.apps.executor.worker_pipe import WorkerPipe
 from meshd.core import RunShard, ShardFinished
 from meshd.core.ports import WorkerPort
+from meshd.core.shortage import KernelCounts
 from meshd.daemon.api.socket_path import fits_a_socket
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
@@ -116,9 +118,14 @@ class PipedShards:
                 return
             async with pipe:
                 if (coordinator := self._coordinator_of(run)) is not None:
-                    await self._join(run, WorkerPipe(self._context, pipe, coordinator))
+                    verdict = partial(self._is_unharmed, run)
+                    await self._join(run, WorkerPipe(self._context, pipe, coordinator, verdict))
         await trio.sleep(EXIT_S)
         self._workers.stop(run)
+
+    async def _is_unharmed(self, run: str, before: KernelCounts, after: KernelCounts) -> bool:
+        workers = self._workers
+        return not isinstance(workers, _Judge) or await workers.is_unharmed(run, before, after)
 
     async def _join(self, run: str, pipe: WorkerPipe) -> None:
         """Offer a worker's pipe to its caller's daemon, and return when that has released it."""
@@ -139,6 +146,13 @@ class PipedShards:
         with suppress(OSError):
             await path.unlink()
         return pipe
+
+
+@runtime_checkable
+class _Judge(Protocol):
+    """A `WorkerPort` that has real processes, and so can tell whether the kernel has harmed one."""
+
+    async def is_unharmed(self, run: str, before: KernelCounts, after: KernelCounts) -> bool: ...
 
 
 async def _relay(pipe: WorkerPipe, stream: MeshStream) -> None:

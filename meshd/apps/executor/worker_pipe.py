@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 import trio
 
 from meshd.apps.executor.fetches import FetchSplitter
 from meshd.apps.executor.worker.frames import HEADER, FrameKind, raw_frame
 from meshd.core import BlobFailed, BlobStored, BlobWanted, OwnerKind
+from meshd.core.shortage import KernelCounts
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.holding import holding
+from meshd.host.adapters.control_groups import kernel_counts
 from meshd.scheduler.jobs.timing import FETCH_NS
 from protocols.errors import MeshError
 from protocols.stream import SEGMENT_BYTES_MAX
@@ -27,9 +31,19 @@ class WorkerPipe:
 
     A `FETCH` frame from the caller names a blob. The pipe fetches it unless this node has it, and
     appends its bytes, so each value crosses the mesh once for each node and not for each worker.
+
+    Args:
+        is_unharmed: Waits for the verdict on the worker's run, given the kernel's counters before
+            and after they have changed.
     """
 
-    def __init__(self, context: DaemonContext, pipe: trio.SocketStream, node: NodeId) -> None:
+    def __init__(
+        self,
+        context: DaemonContext,
+        pipe: trio.SocketStream,
+        node: NodeId,
+        is_unharmed: Callable[[KernelCounts, KernelCounts], Awaitable[bool]],
+    ) -> None:
         self.node = node
         """The caller's node, from which stored values are fetched."""
         self.error: MeshError | None = None
@@ -37,13 +51,26 @@ class WorkerPipe:
         self._context = context
         self._pipe = pipe
         self._splitter = FetchSplitter()
+        self._is_unharmed = is_unharmed
+        self._cleared = kernel_counts()
+        """The kernel's counters up to which the worker's calls are known to be unharmed."""
 
     async def receive_some(self) -> bytes:
-        """Wait for bytes from the worker and return them, or return b"" once it has exited."""
+        """Wait for bytes from the worker and return them, or return b"" once it has exited.
+
+        A call can survive the kernel's killing or refusing of a subprocess, and return half of its
+        answer. The bytes that follow such an event are therefore held until the run is judged. A
+        harmed worker counts as exited.
+        """
         try:
-            return bytes(await self._pipe.receive_some(SEGMENT_BYTES_MAX))
+            data = bytes(await self._pipe.receive_some(SEGMENT_BYTES_MAX))
         except _BROKEN:  # The program has exited with unread input.
             return b""
+        if data and (counts := kernel_counts()) != self._cleared:
+            if not await self._is_unharmed(self._cleared, counts):
+                return b""
+            self._cleared = counts
+        return data
 
     async def send_all(self, data: bytes) -> None:
         """Write the caller's bytes to the worker, or discard them if it has exited.

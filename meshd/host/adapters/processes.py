@@ -15,19 +15,25 @@ _OPEN_MAX = 10_240
 macOS reports an infinite hard limit, but rejects that value as a soft limit.
 """
 
-_OFFER_SCRIPT = '{ echo "$0" >/proc/self/oom_score_adj; } 2>/dev/null; exec "$@"'
-"""A shell script that sets its own rank for the OOM killer, and then becomes a command."""
+_OFFER_SCRIPT = (
+    '{ echo "$0" >/proc/self/oom_score_adj; echo 0 >"$1"; } 2>/dev/null; shift; exec "$@"'
+)
+"""A shell script that sets its rank for the OOM killer, joins a group, and becomes a command."""
 
 
 def expendable(command: Sequence[str], rank: int = 1_000) -> list[str]:
     """Return a command line whose processes Linux kills before the daemon if memory runs out.
 
     The rank is set before the program starts, because Python takes memory long before its first
-    line runs. At 1,000, the smallest such process goes before the largest daemon.
+    line runs. At 1,000, the smallest such process goes before the largest daemon. The command
+    runs in the workers' control group, if they have one.
     """
+    from meshd.host.adapters.control_groups import workers_group  # imports psutil
+
     if sys.platform != "linux" or not os.access("/bin/sh", os.X_OK):
         return list(command)
-    return ["/bin/sh", "-c", _OFFER_SCRIPT, str(rank), *command]
+    members = group / "cgroup.procs" if (group := workers_group()) else os.devnull
+    return ["/bin/sh", "-c", _OFFER_SCRIPT, str(rank), str(members), *command]
 
 
 def usable_cores() -> int:

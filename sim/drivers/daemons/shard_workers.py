@@ -6,6 +6,7 @@ from collections.abc import Container
 
 from meshd.core import RunShard
 from meshd.core.ports import WorkerPort
+from meshd.core.shortage import KernelCounts
 from meshd.host.workers.pool import ShardWorkers
 from protocols.types import Cid
 
@@ -40,6 +41,10 @@ class MixedWorkers:
 
     def tail(self, run: str) -> str:
         return self._real.tail(run)
+
+    async def is_unharmed(self, run: str, before: KernelCounts, after: KernelCounts) -> bool:
+        """Wait for the verdict on a real command, after the kernel's counters have changed."""
+        return await self._real.is_unharmed(run, before, after)
 
     def close(self) -> None:
         self._modelled.close()

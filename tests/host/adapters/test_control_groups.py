@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import psutil
 import pytest
 
 from meshd.host.adapters.control_groups import (
+    DELEGATED_VARIABLE,
+    MemoryLimit,
+    daemon_limits,
+    delegate_workers_group,
     kernel_counts,
+    limit_workers,
     memory_use,
+    spare_memory_bytes,
     task_room,
     usable_memory_bytes,
 )
@@ -32,6 +39,7 @@ UNLIMITED_V1 = "9223372036854771712\n"
         ("0::/\n", V2, {"memory.max": "max\n"}, MACHINE),
         ("0::/a/b\n", V2, {"a/memory.max": "700\n", "a/b/memory.max": "900\n"}, 700),
         ("0::/a/b\n", V2, {"a/b/memory.max": "900\n", "a/c/memory.max": "5\n"}, 900),
+        ("0::/a\n", V2, {"a/memory.max": "900\n", "a/memory.high": "850\n"}, 850),
         ("0::/../b\n", V2, {"memory.max": "800\n", "../b/memory.max": "5\n"}, 800),
         ("4:memory:/docker/a\n", V1, {"memory/memory.limit_in_bytes": "600\n"}, 600),
         ("4:memory:/docker/a\n", V1, {"memory/memory.limit_in_bytes": UNLIMITED_V1}, MACHINE),
@@ -136,3 +144,73 @@ def test_caches_are_not_counted_as_used_memory(tmp_path):
     files = {"memory.max": f"{2000 << 20}\n", "memory.stat": statistics}
     write_files(tmp_path, "0::/\n", V2, files)
     assert memory_use(tmp_path).free == 400 << 20
+
+
+MEMINFO = {
+    "proc/meminfo": "MemTotal:        1048576 kB\nMemFree:            1024 kB\n"
+    "MemAvailable:     204800 kB\nSwapFree:         102400 kB\n"
+}
+"""A machine of 1,024 MB, of which 200 MB are available, with 100 MB of free swap."""
+
+
+def test_a_container_whose_limit_is_hidden_has_the_size_that_meminfo_shows(tmp_path):
+    write_files(tmp_path, "0::/\n", V2, {"memory.max": "max\n"} | MEMINFO)
+    assert usable_memory_bytes(tmp_path) == 1024 << 20
+
+
+@pytest.mark.parametrize(
+    ("group", "files", "spare_mb"),
+    [
+        ("docker", {"memory.max": 400 << 20}, None),
+        ("docker", {"memory.high": 400 << 20}, 400 - 300 - 50),
+        ("docker", {"memory.max": 320 << 20, "memory.oom.group": 1}, 320 - 300 - 40),
+        ("terminal.scope", {"memory.max": 400 << 20}, 400 - 300 - 50),
+        ("terminal.scope", {}, 200 + 100 - 128),
+    ],
+)
+def test_a_reserve_is_kept_only_below_limits_that_would_strike_the_daemon(
+    tmp_path, group, files, spare_mb
+):
+    files = files | {"memory.stat": f"anon {300 << 20}\nfile {20 << 20}"}
+    texts = {f"{group}/{name}": f"{text}\n" for name, text in files.items()}
+    write_files(tmp_path, f"0::/{group}\n", V2, texts | MEMINFO)
+    limits = daemon_limits(tmp_path)
+    assert (spare_memory_bytes(limits, tmp_path) >> 20 if limits else None) == spare_mb
+
+
+@pytest.mark.parametrize(
+    ("variable", "others", "is_divided"),
+    [("1", "", True), ("", "", False), ("1", "4194305\n", False)],
+)
+def test_only_a_delegated_group_without_strangers_is_divided(
+    tmp_path, monkeypatch, variable, others, is_divided
+):
+    monkeypatch.setenv(DELEGATED_VARIABLE, variable)
+    write_files(tmp_path, "0::/a\n", V2, {"a/cgroup.procs": f"{os.getpid()}\n{others}"})
+    delegate_workers_group(tmp_path)
+    made = {path.name for path in (tmp_path / "sys/fs/cgroup/a").glob("meshd-*")}
+    assert made == ({"meshd-daemon", "meshd-workers"} if is_divided else set())
+
+
+def test_a_restarted_daemon_finds_its_workers_group_and_reads_its_counters(tmp_path, monkeypatch):
+    monkeypatch.setenv(DELEGATED_VARIABLE, "1")
+    files = {"a/meshd-daemon/memory.events": "oom_kill 0\n", "a/memory.events": "oom_kill 9\n"}
+    files["a/meshd-workers/memory.events"] = "oom_kill 3\n"
+    write_files(tmp_path, "0::/a/meshd-daemon\n", V2, files)
+    assert delegate_workers_group(tmp_path) == tmp_path / "sys/fs/cgroup/a/meshd-workers"
+    assert not list(tmp_path.glob("**/meshd-daemon/meshd-*"))
+    assert kernel_counts(tmp_path).kills == 3
+
+
+@pytest.mark.parametrize(("spare", "limit"), [(50, "150"), (-30, "70"), (-200, "0")])
+def test_the_workers_may_have_what_they_hold_and_what_is_spare(tmp_path, spare, limit):
+    (tmp_path / "memory.stat").write_text("anon 100\nfile 900\n", "ascii")
+    limit_workers(tmp_path, lambda: spare)
+    assert (tmp_path / "memory.max").read_text("ascii") == limit
+
+
+def test_a_failed_reading_is_not_taken_for_a_lack_of_memory(tmp_path):
+    with pytest.raises(FileNotFoundError):
+        spare_memory_bytes([MemoryLimit(MACHINE, None)], tmp_path)
+    with pytest.raises(FileNotFoundError):
+        limit_workers(tmp_path, lambda: 0)

@@ -2,6 +2,7 @@
 
 The kernel's counters do not say whose process it has killed. A kill therefore harms a command if
 any of its processes has ended at about that time, and a refused task harms every shard.
+RLIMIT_NPROC has no counter, so a shard is harmed if its user is seen near that limit.
 """
 
 from __future__ import annotations
@@ -9,17 +10,21 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from functools import cached_property
+from pathlib import Path
 
 from meshd.core.shortage import (
     MEMORY_SHORTAGE,
     TASK_SHORTAGE,
     Shortage,
     shortage_between,
+    task_margin,
     tasks_per_run,
     too_many_tasks,
 )
 from meshd.host.adapters.control_groups import kernel_counts, task_room
+from meshd.host.adapters.user_tasks import UserTasks, user_task_limit
 from meshd.host.workers.child.process_tree import ProcessState, process_states
 
 FEW_TASKS = 4
@@ -27,6 +32,12 @@ FEW_TASKS = 4
 
 REFUSAL_S = 2.0
 """Time after a refused task within which the end of a resident program is blamed on it."""
+
+_CLEARED_FILE = "cleared-kills"
+"""The file in a worker's folder with the count of kills up to which its command is unharmed."""
+
+_USER_TASKS = UserTasks()
+"""The tasks of this worker's user, whose latest count serves the next command too."""
 
 
 class KernelWatch:
@@ -63,9 +74,12 @@ class KernelWatch:
             self._cleared = self._cleared._replace(refusals=counts.refusals)
         # A kill is judged one sample later, when its victim has certainly begun to die.
         if counts.kills == self._latest.kills:
-            if counts.kills > self._cleared.kills and _has_death(self._states, states):
-                raise Shortage(MEMORY_SHORTAGE)
-            self._cleared = self._cleared._replace(kills=counts.kills)
+            if counts.kills > self._cleared.kills:
+                if _has_death(self._states, states):
+                    raise Shortage(MEMORY_SHORTAGE)
+                self._cleared = self._cleared._replace(kills=counts.kills)
+                with suppress(OSError):  # The daemon then ends an executor's worker.
+                    Path(_CLEARED_FILE).write_bytes(b"%d" % counts.kills)
             self._states = states
         self._latest = counts
 
@@ -77,6 +91,7 @@ class KernelWatch:
         """Check a command that has ended or could not start, and raise as `sample` does."""
         if code := shortage_between(self._cleared, kernel_counts()):
             raise Shortage(code)
+        self._check_user_tasks(0)
 
     @cached_property
     def _capacity(self) -> int:
@@ -86,6 +101,19 @@ class KernelWatch:
         count = sum(state.threads for pid, state in states.items() if pid != os.getpid())
         if count > FEW_TASKS and count > tasks_per_run(self._capacity):
             raise too_many_tasks(self._capacity)
+        self._check_user_tasks(count)
+
+    def _check_user_tasks(self, own: int) -> None:
+        limit = 0 if self._is_resident else user_task_limit()
+        if limit and _USER_TASKS.exceeds(limit - task_margin(limit, own)):
+            raise Shortage(TASK_SHORTAGE)
+
+
+def cleared_kills(worker_folder: Path) -> int:
+    """Return the count of kills up to which a worker has found its command unharmed, or 0."""
+    with suppress(OSError, ValueError):
+        return int((worker_folder / _CLEARED_FILE).read_bytes())
+    return 0
 
 
 def _has_death(
