@@ -99,11 +99,12 @@ seen.append(worker("import socket; socket.socket()"))
 def test_strict_holds_without_namespaces(observe) -> None:
     program = """
 policy.kernel_support = lambda: KernelSupport(None, "no namespaces")
-seen.append(command(f"touch new && test -r {sys.prefix}/pyvenv.cfg"))
+seen.append(command(f"echo >new && test -r {sys.prefix}/pyvenv.cfg"))
 seen.append(command(f"grep -q made {key}"))
 seen.append(command(f"echo > {key}"))
+seen.append(worker(f"import os; os.chmod('{key}', 0o644)"))
 """
-    assert observe("strict", program) == [True, False, False]
+    assert observe("strict", program) == [True, False, False, False]
 
 
 @pytest.mark.parametrize("level", ["basic", "strict"])

@@ -77,18 +77,13 @@ def test_without_any_mechanism_only_a_local_mesh_runs_commands(monkeypatch, tmp_
     assert Sandbox("strict", is_local=True).for_command(tmp_path) is None
 
 
-@pytest.mark.parametrize("is_denied", [True, False])
-def test_python_workers_fork_where_a_forkserver_would_get_no_socket(monkeypatch, is_denied) -> None:
-    def refuse(*_: object) -> None:
-        raise PermissionError
-
+@pytest.mark.parametrize(("default", "used"), [("forkserver", "fork"), ("spawn", "spawn")])
+def test_python_workers_fork_in_place_of_a_fork_server(monkeypatch, default, used) -> None:
     context = multiprocessing.context._default_context
-    monkeypatch.setattr(context, "_default_context", multiprocessing.get_context("forkserver"))
+    monkeypatch.setattr(context, "_default_context", multiprocessing.get_context(default))
     monkeypatch.setattr(context, "_actual_context", None)
-    if is_denied:
-        monkeypatch.setattr(socket, "socket", refuse)
     start_method.fork_if_sockets_are_denied()
-    assert multiprocessing.get_start_method() == ("fork" if is_denied else "forkserver")
+    assert multiprocessing.get_start_method() == used
 
 
 def test_the_exception_of_an_executors_call_names_the_option_that_may_help() -> None:

@@ -7,23 +7,18 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import ExitStack
-from dataclasses import replace
+from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 import trio
 
 import meshd
-from meshd.core import ShardFinished
-from meshd.host.workers.pool import WorkerPool
-from meshd.host.workers.sandbox import policy
-from meshd.host.workers.sandbox.policy import Sandbox
-from meshd.host.workers.sandbox.support import KernelSupport, kernel_support
-from tests.host.workers.worker_harness import MB, WorkerHarness
+from meshd.host.workers.sandbox.support import KernelSupport
+from tests.host.sandbox.pools import Start, python, succeeding
+from tests.host.workers.worker_harness import MB
 
 pytestmark = [pytest.mark.long, pytest.mark.linux("namespaces, Landlock and seccomp")]
 
@@ -32,65 +27,19 @@ POOL = "import multiprocessing as m; assert m.get_context({!r}).Pool(1).map(abs,
 EVERYWHERE = (
     POOL.format("fork"),
     POOL.format("spawn"),
+    POOL.format("forkserver"),
+    "import multiprocessing as m; m.Manager().dict()",
     "import tempfile; tempfile.mkdtemp()",
     "from multiprocessing.shared_memory import *; SharedMemory(create=True, size=9).unlink()",
 )
 """Programs that run under either mechanism."""
 
 WITH_NAMESPACES = (
-    POOL.format("forkserver"),
-    "import multiprocessing as m; m.Manager().dict()",
     "from socket import *; a = create_server(('localhost', 0)); create_connection(a.getsockname())",
     "open('/tmp/fixed-name', 'x')",
     "import os; os.openpty()",
 )
 """Programs that need namespaces."""
-
-Start = Callable[..., Awaitable[WorkerHarness]]
-
-
-@pytest.fixture(params=["both", "namespaces", "landlock"])
-def support(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> KernelSupport:
-    """Let the sandbox use both mechanisms, or only one."""
-    real = kernel_support()
-    if obstacle := real.namespace_obstacle or real.landlock_obstacle:
-        pytest.skip(obstacle)
-    chosen = {
-        "both": real,
-        "namespaces": replace(real, namespace="user", landlock_obstacle="absent"),
-        "landlock": replace(real, namespace=None, namespace_obstacle="forbidden"),
-    }[request.param]
-    monkeypatch.setattr(policy, "kernel_support", lambda: chosen)
-    return chosen
-
-
-@pytest.fixture
-async def start(
-    support: KernelSupport, tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[Start]:
-    """Yield a function that starts a pool. The user's folder `me` holds both kinds of home."""
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "me/data"))
-    home = tmp_path / "me/nodes/a"
-    home.mkdir(parents=True)
-    for name in ("nodes/a/identity.key", "notes"):
-        (tmp_path / "me" / name).write_text(name)
-
-    async def start_pool(*share: str, level: str = "strict", home: Path = home) -> WorkerHarness:
-        pool = WorkerPool(2, sandbox=Sandbox(level, share))
-        cleanup.enter_context(pool.sandbox.hiding_home(home))
-        await nursery.start(pool.run)
-        return WorkerHarness(pool, tmp_path / "blobs", allow_commands=True)
-
-    with ExitStack() as cleanup:
-        yield start_pool
-
-
-async def python(node: WorkerHarness, code: str, **fields: object) -> ShardFinished:
-    return await node.command(sys.executable, "-c", code, **fields)
-
-
-async def succeeding(node: WorkerHarness, *scripts: str) -> list[str]:
-    return [each for each in scripts if (await node.command("sh", "-c", each)).code == "ok"]
 
 
 async def test_ordinary_programs_run(start: Start, support: KernelSupport) -> None:
@@ -105,10 +54,11 @@ async def test_a_command_keeps_its_rlimits(start: Start) -> None:
 
 async def test_nothing_of_the_user_or_of_another_job_is_in_reach(start: Start, tmp_path) -> None:
     node = await start()
-    script = 'echo x >private; echo "$$ $PWD ." >&2; exec sleep 60'
+    script = 'echo x >private; echo "$PWD ." >&2; exec sleep 60'
     other = node.order(kind="command", command=("sh", "-c", script))
     await node.logs(" .")
-    pid, folder, _ = node.log_of(other).split()
+    folder, _ = node.log_of(other).split()
+    (pid,) = (each.pid for each in psutil.Process().children(True) if each.cwd() == folder)
     checkout = Path(meshd.__path__[0]).with_name("pyproject.toml")  # It may hold keys too.
     paths = (tmp_path / "me/notes", tmp_path / "me/nodes/a/identity.key", checkout)
     paths += (Path(folder, "private"), Path(f"/proc/{pid}/cwd/private"))
@@ -181,6 +131,20 @@ async def test_a_failure_names_the_option_that_helps(start: Start, tmp_path: Pat
         code = f"import socket; socket.create_connection({server.getsockname()})"
         finished = await python(node, code)
     assert finished.code == "ok" if level == "basic" else "--sandbox basic" in finished.message
+
+
+async def test_a_failure_for_lack_of_the_nodes_address_names_the_sandbox(start: Start) -> None:
+    code = "import errno, os; raise OSError(os.strerror(errno.EADDRNOTAVAIL))"
+    assert "--sandbox basic" in (await python(await start(), code)).message
+
+
+async def test_shared_memory_counts_as_memory_and_not_as_scratch_space(start: Start) -> None:
+    node = await start()
+    code = "import time; f = open('/dev/shm/a', 'xb'); time.sleep(0.2)\n"
+    code += "for _ in range({}): f.write(bytes(1 << 20))\ntime.sleep(0.3)"
+    limits = {"memory_bytes": 64 * MB, "scratch_bytes_max": 8 * MB}
+    assert (await python(node, code.format(16), **limits)).message == ""
+    assert (await python(node, code.format(99), **limits)).code == "memory-limit"
 
 
 @pytest.mark.parametrize("folder", ["/tmp", "/dev/shm"])

@@ -92,5 +92,6 @@ def test_a_change_that_leaves_all_attributes_is_noticed(sent: Path) -> None:
 
 
 def test_files_are_not_kept_where_the_clock_is_too_coarse(sent: Path, monkeypatch) -> None:
-    monkeypatch.setattr(kept_files.os, "utime", lambda path: None)
+    monkeypatch.setattr(Path, "touch", lambda *_, **__: None)
+    monkeypatch.setattr(Path, "unlink", lambda *_: None)
     assert KeptFiles.record(SHARD, [str(sent)], str(sent.parent)) is None

@@ -227,14 +227,19 @@ def test_an_exception_says_how_to_keep_the_logs(leaves_nothing):
 @pytest.mark.long
 def test_a_pause_freezes_a_shard_which_still_ends_with_the_run(leaves_nothing, tmp_path):
     scenario = {"members": ["a"], "duration": "5m"}
-    file = tmp_path / "pid"
+    line = ["tail", "-f", str(tmp_path / "log")]
+    (tmp_path / "log").touch()
+
+    def followers() -> list[psutil.Process]:  # The shard's own process ids are not the machine's.
+        return [each for each in psutil.process_iter(["cmdline"]) if each.info["cmdline"] == line]
+
     with Simulation(
         scenario, driver="real", processes=1, allow_commands=True, share=[f"{tmp_path}:rw"]
     ) as mesh:
-        script = f"sleep 200 & echo $! >{file}; wait"
+        script = f"{' '.join(line)} & wait"
         mesh.client("a").submit(Job(command=["sh", "-c", script], guardians=1))
-        wait_until(lambda: file.exists() and file.read_text())
-        child = psutil.Process(int(file.read_text()))
+        wait_until(followers)
+        (child,) = followers()
         mesh.do("pause", nodes="a")
         wait_until(lambda: child.status() == psutil.STATUS_STOPPED)
         mesh.do("resume", nodes="a")

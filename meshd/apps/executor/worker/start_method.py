@@ -1,16 +1,13 @@
-"""Lets `multiprocessing` work in a sandbox that denies sockets."""
+"""Lets the processes of `multiprocessing` find the functions of the caller's script."""
 
 from __future__ import annotations
 
 
 def fork_if_sockets_are_denied() -> None:
-    """Make `fork` the default start method if `forkserver` is, and could not create its socket."""
+    """Make `fork` the default start method if `forkserver` is, which lacks this `__main__`."""
     import multiprocessing
-    import socket
 
-    try:
-        socket.socket(socket.AF_UNIX).close()
-    except PermissionError:
+    if multiprocessing.get_all_start_methods()[0] == "forkserver":
         # Unlike `set_start_method`, this leaves the program free to choose another method.
         context = multiprocessing.context._default_context
         vars(context)["_default_context"] = multiprocessing.context.ForkContext()

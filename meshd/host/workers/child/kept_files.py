@@ -14,6 +14,7 @@ import time
 from collections.abc import Hashable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple
 
 from meshd.core import RunShard
@@ -129,9 +130,11 @@ def _clock_passes(newest_ns: int, folder: str) -> bool:
 
     Otherwise a quick change would leave a file's ctime as it is, which Git calls racily clean.
     """
+    mark = Path(folder, "clock")
     for pause_s in _CLOCK_PAUSES_S:
         time.sleep(pause_s)
-        os.utime(folder)
+        mark.touch(exist_ok=False)  # A confined worker may be unable to set times.
+        mark.unlink()
         if os.lstat(folder).st_ctime_ns > newest_ns:
             return True
     return False

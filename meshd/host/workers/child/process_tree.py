@@ -184,6 +184,14 @@ def open_files(pids: Iterable[int]) -> tuple[int, int]:
         The highest number of descriptors that one process has, and the disk space in bytes of the
         open files that have no name, such as those of tmpfile(3).
     """
+    most, unnamed = _open_files(pids)
+    if unnamed:  # Those that the worker holds too are shared memory, which counts as memory.
+        for key in _open_files([os.getpid()])[1]:
+            unnamed.pop(key, None)
+    return most, sum(unnamed.values())
+
+
+def _open_files(pids: Iterable[int]) -> tuple[int, dict[tuple[int, int], int]]:
     most = 0
     unnamed: dict[tuple[int, int], int] = {}
     for pid in pids:
@@ -196,4 +204,4 @@ def open_files(pids: Iterable[int]) -> tuple[int, int]:
                 status = descriptor.stat()
                 if stat.S_ISREG(status.st_mode) and not status.st_nlink:
                     unnamed[status.st_dev, status.st_ino] = used_bytes(status)
-    return most, sum(unnamed.values())
+    return most, unnamed

@@ -9,7 +9,7 @@ import shutil
 import stat
 from collections.abc import Callable, Container
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, BinaryIO
 
@@ -252,7 +252,8 @@ def _clear(folder: str, kept: dict[str, Any], spared: Container[str] = ()) -> No
         if entry.name in kept and mode & ~stat.S_ISGID == stat.S_IFDIR | 0o700:
             _clear(entry.path, kept[entry.name], spared)
         elif stat.S_ISDIR(mode):
-            Path(entry).chmod(0o700)
+            if mode & 0o700 != 0o700:  # A worker for modules may be unable to change modes.
+                Path(entry).chmod(0o700)
             _clear(entry.path, {})
             Path(entry).rmdir()
         else:
@@ -274,8 +275,8 @@ def _duplicate(file: Path, target: Path) -> None:
     A hard link would be quicker, but a command such as `sort files/x > x` would empty its input.
     """
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if file.stat().st_size >= COPY_BYTES:
-        with file.open("rb") as source, target.open("w+b") as copy:
-            if append_reflink(source, copy):
-                return shutil.copymode(file, target)
-    shutil.copy(file, target)
+    status = file.stat()
+    create = partial(os.open, mode=status.st_mode & 0o777)  # A confined worker may lack `chmod`.
+    with file.open("rb") as source, open(target, "w+b", opener=create) as copy:
+        if status.st_size < COPY_BYTES or not append_reflink(source, copy):
+            shutil.copyfileobj(source, copy, COPY_BYTES)

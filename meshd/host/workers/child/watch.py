@@ -14,6 +14,7 @@ import shutil
 import stat
 import time
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from pathlib import Path
 
 from meshd.core import RunShard
@@ -229,10 +230,10 @@ class MemoryWatch:
     """Checks the resident memory of a command's processes, counting each shared page once.
 
     Args:
-        temporary: The result of `temporary_space` for the command.
+        temporary: Returns the memory that the command's files in /tmp and /dev/shm take.
     """
 
-    def __init__(self, bytes_max: int, temporary: int | None = None) -> None:
+    def __init__(self, bytes_max: int, temporary: Callable[[], int] = lambda: 0) -> None:
         self._bytes_max = bytes_max
         self._temporary = temporary
         self.due = 0.0
@@ -269,11 +270,7 @@ class MemoryWatch:
 
     def check_temporary_files(self) -> None:
         """Raise MeshError "memory-limit" if the files in /tmp and /dev/shm exceed the limit."""
-        if self._temporary is None:
-            return
-        space = os.fstatvfs(self._temporary)
-        content = (space.f_blocks - space.f_bfree) * space.f_frsize
-        self._temporary_bytes = content + (space.f_files - space.f_ffree) * FILE_BYTES
+        self._temporary_bytes = self._temporary()
         self.peak_bytes = max(self.peak_bytes, self._temporary_bytes)
         if self._temporary_bytes > self._bytes_max:
             code, message = limits.out_of_memory(self._bytes_max)
@@ -313,10 +310,10 @@ class PortWatch:
 
 
 @contextlib.contextmanager
-def temporary_space(pid: int, confinement: Confinement | None) -> Iterator[int | None]:
-    """Yield a descriptor of the tmpfs with a command's /tmp and /dev/shm, which outlives it.
+def temporary_space(pid: int, confinement: Confinement | None) -> Iterator[Callable[[], int]]:
+    """Yield a function that measures the tmpfs with a command's /tmp and /dev/shm, even after it.
 
-    The result is None if the command has no such space, or has ended already.
+    It returns 0 if the command has no such space, or had ended already.
     """
     with contextlib.ExitStack() as cleanup:
         root = None
@@ -325,7 +322,16 @@ def temporary_space(pid: int, confinement: Confinement | None) -> Iterator[int |
                 root = os.open(f"/proc/{pid}/root", os.O_PATH)
                 cleanup.callback(os.close, root)
         # A child that could not be confined still has the machine's root.
-        yield None if root is None or os.path.samestat(os.fstat(root), Path("/").stat()) else root
+        if root is None or os.path.samestat(os.fstat(root), Path("/").stat()):
+            yield lambda: 0
+        else:
+            yield partial(_tmpfs_bytes, root)
+
+
+def _tmpfs_bytes(folder: int) -> int:
+    space = os.fstatvfs(folder)
+    content = (space.f_blocks - space.f_bfree) * space.f_frsize
+    return content + (space.f_files - space.f_ffree) * FILE_BYTES
 
 
 def folder_use(folder: Path) -> FolderUse:

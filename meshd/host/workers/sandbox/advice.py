@@ -14,10 +14,11 @@ from meshd.host.workers.sandbox.mounts import is_within
 _NO_NETWORK = re.compile(
     r"network is unreachable|name resolution|name or service not known|(could not|unable to) "
     r"resolve|connection refused|(could ?n.t|could not|failed to) connect|bad address|ENETUNREACH"
-    r"|EAI_AGAIN|ECONNREFUSED|UnknownHost",
+    r"|EAI_AGAIN|ECONNREFUSED|UnknownHost|assign requested address|address not available"
+    r"|EADDRNOTAVAIL",
     re.IGNORECASE,
 )
-"""Pattern of the errors that programs print if they have no network."""
+"""Pattern of the errors that programs print if they lack the node's network, or its address."""
 
 _DENIED = re.compile("permission denied|read-only file system|not permitted", re.IGNORECASE)
 """Pattern of the errors with which the sandbox refuses a file or a socket."""

@@ -10,11 +10,12 @@ import os
 import stat
 import struct
 import sys
+import weakref
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
+from pathlib import Path
 
-from meshd.host.workers.sandbox.mounts import is_within
 from meshd.host.workers.sandbox.syscalls import call
 
 _CREATE_RULESET = 444
@@ -41,9 +42,6 @@ READ = 0b1101
 WRITE = (1 << 16) - 1 & ~_MAKE_DEVICE
 """All rights except the creation of devices."""
 
-UNLISTED = 0b110 | 1 << 5 | 1 << 8 | 1 << 14
-"""The rights to create, use and remove regular files whose names a process knows."""
-
 _RIGHTS_BY_VERSION = {1: 13, 2: 14, 3: 15, 4: 15}
 """The number of file system rights in early versions of Landlock. Later ones have at least 16."""
 
@@ -66,6 +64,8 @@ class Ruleset:
     def __init__(self, descriptor: int, handled: int) -> None:
         self._descriptor = descriptor
         self._handled = handled
+        self.close = weakref.finalize(self, os.close, descriptor)
+        """Releases the ruleset. Processes that enforce it stay restricted."""
 
     @classmethod
     def denying_all(cls) -> Ruleset:
@@ -80,10 +80,11 @@ class Ruleset:
         Landlock cannot take a right back, so a folder that contains a hidden path is granted entry
         by entry. Paths that contain hidden ones must be free of symbolic links.
         """
+        above = _folders_above(tuple(hidden))
         for path in paths:
             if path in hidden:
                 continue
-            if any(is_within(each, path) for each in hidden):
+            if path in above:
                 self._grant_path(path, LIST)
                 with suppress(OSError), os.scandir(path) as entries:
                     inner = [entry.path for entry in entries if not entry.is_symlink()]
@@ -103,10 +104,6 @@ class Ruleset:
         """Restrict the calling thread and all its future threads and children, for good."""
         call("syscall", _RESTRICT_SELF, self._descriptor, 0)
 
-    def close(self) -> None:
-        """Release the ruleset. Processes that enforce it stay restricted."""
-        os.close(self._descriptor)
-
     def _grant_path(self, path: str, rights: int) -> None:
         try:
             file = os.open(path, os.O_PATH)
@@ -116,3 +113,28 @@ class Ruleset:
             self.grant_open(file, rights)
         finally:
             os.close(file)
+
+
+def all_but(hidden: Sequence[str]) -> Ruleset:
+    """Return a shared ruleset that denies only `hidden`, to be enforced together with another.
+
+    It has a rule for each entry of the folders above those paths, which is too slow to repeat for
+    every command. It is therefore kept until one of these folders or any mount changes.
+    """
+    changes = []
+    for folder in _folders_above(tuple(hidden)):
+        with suppress(OSError):
+            changes.append(os.lstat(folder).st_ctime_ns)
+    return _all_but(tuple(hidden), (Path("/proc/self/mounts").read_bytes(), *changes))
+
+
+@lru_cache
+def _folders_above(paths: tuple[str, ...]) -> frozenset[str]:
+    return frozenset(str(folder) for path in paths for folder in Path(path).parents)
+
+
+@lru_cache(1)
+def _all_but(hidden: tuple[str, ...], _version: tuple[object, ...]) -> Ruleset:
+    ruleset = Ruleset.denying_all()
+    ruleset.grant(["/"], WRITE, hidden)
+    return ruleset

@@ -14,10 +14,11 @@ import stat
 import struct
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Literal, NamedTuple, TypeAlias
 
-from meshd.host.workers.sandbox.syscalls import call
+from meshd.host.workers.sandbox.syscalls import AT_FDCWD, call
 
 Namespace: TypeAlias = Literal["mount", "user"]
 """How a process gets a mount namespace: directly, as root can, or within a new user namespace."""
@@ -70,8 +71,8 @@ _BIND = 0x1000 | 0x4000
 _FOLLOW_HOST = 0x80000 | 0x4000
 """The `mount` flags MS_SLAVE and MS_REC: the host's new mounts appear, and ours stay private."""
 
-_REMOUNT_READ_ONLY = 0x20 | 0x1000 | 0x1
-"""The `mount` flags MS_REMOUNT, MS_BIND and MS_RDONLY."""
+_REMOUNT = 0x20 | 0x1000
+"""The `mount` flags MS_REMOUNT and MS_BIND."""
 
 _LOCKED_FLAGS = 0x2 | 0x4 | 0x8
 """The flags nosuid, nodev and noexec, which a remount in a user namespace must preserve."""
@@ -79,14 +80,14 @@ _LOCKED_FLAGS = 0x2 | 0x4 | 0x8
 _MOUNT_SETATTR = 442
 """The number of the system call `mount_setattr`, which Linux has had since 5.12."""
 
-_AT_FDCWD = -100
-"""The descriptor that stands for the working directory (linux/fcntl.h)."""
-
 _AT_RECURSIVE = 0x8000
 """The flag that applies `mount_setattr` to a whole tree of mounts (linux/fcntl.h)."""
 
-_READ_ONLY = struct.pack("4Q", 1, 0, 0, 0)
-"""A `struct mount_attr` that sets MOUNT_ATTR_RDONLY."""
+_READ_ONLY = 0x1
+"""The flag of `mount` and `mount_setattr` that forbids changes."""
+
+_NO_DEVICES = 0x4
+"""The flag of `mount` and `mount_setattr` that makes opening a device fail with EACCES."""
 
 
 class Mount(NamedTuple):
@@ -112,34 +113,46 @@ def plan_mounts(
     Args:
         links: The symbolic links that the root must have, each with its target.
     """
-    mounts: list[Mount] = []
+    mounts: dict[str, Mount] = {}
     created: set[str] = set()
     targets = dict(links)
     accesses: dict[str, Access] = dict.fromkeys(targets, "read-only")
     for path, access in sorted((accesses | dict(rules)).items()):
-        outer = next((each for each in reversed(mounts) if is_within(path, each.path)), _ROOT)
+        parent = path
+        while parent and parent not in mounts:
+            parent = parent.rpartition("/")[0]
+        outer = mounts.get(parent or "/", _ROOT)
         is_absent = outer.access in ("hidden", "private")
         is_needless = access == "hidden" if is_absent else access == outer.access or path in targets
-        if is_needless or not (path in targets or access == "private" or os.access(path, os.F_OK)):
+        if is_needless:
             continue
-        ends = [at for at, letter in enumerate(f"{path}/") if letter == "/"]
-        steps = [path[:end] for end in ends if end > len(outer.path)]
+        is_folder = access == "private" or os.access(f"{path}/", os.F_OK)
+        if not (is_folder or path in targets or os.access(path, os.F_OK)):
+            continue
+        steps = _steps_between(outer.path, path)
         if outer.access == "writable":  # A mount point cannot be renamed, which would uncover it.
-            mounts += [Mount(step, "writable", True) for step in steps[:-1]]
+            mounts |= {step: Mount(step, "writable", True) for step in steps[:-1]}
         missing = tuple(step for step in steps if is_absent and step not in created)
         created.update(missing)
-        is_folder = access == "private" or os.access(f"{path}/", os.F_OK)
-        mounts.append(Mount(path, access, is_folder, missing, targets.get(path, "")))
-    return mounts
+        mounts[path] = Mount(path, access, is_folder, missing, targets.get(path, ""))
+    return list(mounts.values())
+
+
+@lru_cache
+def _steps_between(folder: str, path: str) -> list[str]:
+    """Return the paths that lead from below a folder to a path in it, outermost first."""
+    ends = [at for at, letter in enumerate(f"{path}/") if letter == "/"]
+    return [path[:end] for end in ends if end > len(folder)]
 
 
 _ROOT = Mount("/", "hidden", True)
 """The empty root on which every plan builds."""
 
 
-def is_within(path: str, folder: str) -> bool:
+def is_within[T: (str, bytes)](path: T, folder: T) -> bool:
     """Return whether `path` is `folder` or lies below it, judging by their names alone."""
-    return path == folder or path.startswith(folder.rstrip("/") + "/")
+    slash = "/" if isinstance(folder, str) else b"/"
+    return path == folder or path.startswith(folder.rstrip(slash) + slash)
 
 
 def enter_namespace(namespace: Namespace, ids: tuple[int, int] | None = None) -> None:
@@ -151,7 +164,13 @@ def enter_namespace(namespace: Namespace, ids: tuple[int, int] | None = None) ->
     """
     if namespace == "user":
         enter_user_namespace(ids)
-    call("unshare", _CLONE_NEWNS | _CLONE_NEWIPC)
+    call("unshare", _CLONE_NEWIPC)
+    enter_own_mounts()
+
+
+def enter_own_mounts() -> None:
+    """Move this thread to a private mount namespace."""
+    call("unshare", _CLONE_NEWNS)
     call("mount", None, b"/", None, _FOLLOW_HOST, None)
 
 
@@ -209,7 +228,8 @@ def apply_mounts(mounts: Sequence[Mount]) -> None:
             source = b"/dev/null" if access == "hidden" else source
             call("mount", source, target, None, _BIND, None)
             if access != "writable":
-                _set_read_only(f".{path}", recursive=True)
+                flags = _NO_DEVICES if access == "hidden" else 0  # It must not read as empty.
+                _set_read_only(f".{path}", recursive=True, flags=flags)
     for each in mounts:
         if each.access == "hidden" and each.is_folder:
             _set_read_only(f".{each.path}", recursive=False)
@@ -242,16 +262,17 @@ def bind(source: Path, target: Path, *, is_writable: bool) -> None:
         _set_read_only(str(target), recursive=True)
 
 
-def _set_read_only(path: str, *, recursive: bool) -> None:
+def _set_read_only(path: str, *, recursive: bool, flags: int = 0) -> None:
     name = os.fsencode(path)
-    flags = _AT_RECURSIVE if recursive else 0
+    depth = _AT_RECURSIVE if recursive else 0
+    attributes = struct.pack("4Q", _READ_ONLY | flags, 0, 0, 0)
     try:
-        call("syscall", _MOUNT_SETATTR, _AT_FDCWD, name, flags, _READ_ONLY, len(_READ_ONLY))
+        call("syscall", _MOUNT_SETATTR, AT_FDCWD, name, depth, attributes, len(attributes))
     except OSError as error:
         if error.errno != errno.ENOSYS:
             raise
         kept = os.statvfs(path).f_flag & _LOCKED_FLAGS
-        call("mount", None, name, None, _REMOUNT_READ_ONLY | kept, None)
+        call("mount", None, name, None, _REMOUNT | _READ_ONLY | flags | kept, None)
 
 
 def _write(path: str, data: bytes) -> None:

@@ -18,7 +18,7 @@ import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cache, cached_property
+from functools import cache, cached_property, lru_cache
 from pathlib import Path
 from typing import Literal
 
@@ -32,14 +32,16 @@ from meshd.host.workers.accelerators import driver_environment
 from meshd.host.workers.sandbox import seccomp
 from meshd.host.workers.sandbox.confinement import SHARED_MEMORY, Confinement
 from meshd.host.workers.sandbox.image_root import ImageRoot
-from meshd.host.workers.sandbox.mounts import Namespace
+from meshd.host.workers.sandbox.mounts import Namespace, is_within
+from meshd.host.workers.sandbox.private_files import PrivateFiles
 from meshd.host.workers.sandbox.shares import Share
 from meshd.host.workers.sandbox.support import image_obstacle, kernel_support
 from meshd.host.workers.scratch import jobs_folders
 from protocols.errors import MeshError
 
 _SYSTEM = (
-    *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/etc", "/opt", "/nix/store"),
+    *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/etc", "/opt"),
+    *("/nix/store", "/run/current-system/sw"),
     *("/proc", "/sys", "/etc/resolv.conf"),  # The last is often a link into /run.
 )
 """The paths of the operating system, which a confined process may read."""
@@ -55,6 +57,9 @@ _DEVICE_NAMES = ("nvidia*", "dri", "kfd", "accel", "dxg", "nvhost*", "nvmap", "n
 
 _LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db")
 """The entries of a home that are hidden even if they are symbolic links to another place."""
+
+_SPLITS_MAX = 64
+"""Maximum number of confinements whose private files are remembered, about one for each worker."""
 
 _PACKAGES = ("meshd", "protocols", "sim")
 """The packages of meshd. The checkout that holds them may also hold keys and backups."""
@@ -156,11 +161,8 @@ class Sandbox:
         if enforcement.commands == "refused":
             message = f"this node cannot confine commands, as {enforcement.obstacle}"
             raise MeshError("command-not-allowed", f"{message}; {UNCONFINED_ADVICE}")
-        confinement = self._with_shares(self._confinement(self.level, folder, [*exposed]))
-        if confinement.namespace is None and not self._exposes_secrets_in_memory():
-            # Semaphores have random names, so the folder need not be listed.
-            confinement = replace(confinement, unlisted=_resolved([SHARED_MEMORY]))
-        return confinement
+        confinement = self._confinement(self.level, folder, [*exposed])
+        return _without_private(self._with_shares(confinement))
 
     def for_image(self, folder: Path, image: ImageRoot) -> Confinement:
         """Return the confinement of a command that runs in an image, with `folder` as its own.
@@ -208,8 +210,9 @@ class Sandbox:
         if self.enforcement.runtimes == "off":
             return None
         libraries = driver_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
+        confinement = self._confinement("strict", folder, [*filter(os.path.isabs, libraries)])
         return replace(
-            self._confinement("strict", folder, [*filter(os.path.isabs, libraries)]),
+            _without_private(confinement),
             devices=_devices() if self.accelerated else (),
             may_write=may_write,
             is_command=False,
@@ -264,13 +267,6 @@ class Sandbox:
             links=confinement.links + self._shared.links,
         )
 
-    def _exposes_secrets_in_memory(self) -> bool:
-        """Return whether a command could know the name of a hidden file in /dev/shm."""
-        memory = os.fsencode(os.path.realpath(SHARED_MEMORY))
-        jobs = os.fsencode(jobs_folders()[-1])  # The folders in it have random names.
-        named = (*self._hidden, *self._shared.read_only, *self._shared.writable)
-        return any(path.startswith(memory) and not path.startswith(jobs) for path in named)
-
     def _check_homes(self) -> None:
         """Refuse commands if a home has moved, because it would be visible at its new path."""
         for home, inode in self._homes.items():
@@ -314,6 +310,41 @@ def platform_paths() -> tuple[Path, ...]:
 def _platform() -> tuple[tuple[bytes, ...], tuple[tuple[bytes, bytes], ...]]:
     """Return `platform_paths` without links, and the links that lead to them."""
     return _resolved(filter(os.path.exists, platform_paths())), _links(platform_paths())
+
+
+def _without_private(confinement: Confinement) -> Confinement:
+    """Hide the system's private files from a process, except those in a path that it was given."""
+    found = _private_files(os.getpid()).paths()
+    given = _given(confinement.read_only) + confinement.writable
+    around, private = _split(tuple(found), (*given, confinement.folder), confinement.hidden)
+    return replace(confinement, hidden=confinement.hidden + around, private=private)
+
+
+@lru_cache(_SPLITS_MAX)
+def _split(
+    found: tuple[bytes, ...], given: tuple[bytes, ...], hidden: tuple[bytes, ...]
+) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
+    """Return the `found` paths outside all listed ones: those that contain one, and the others."""
+    listed = given + hidden
+    outside = [path for path in found if not any(is_within(path, each) for each in listed)]
+    around = tuple(path for path in outside if any(is_within(each, path) for each in listed))
+    return around, tuple(path for path in outside if path not in around)
+
+
+def _given(read_only: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """Return paths without the system's folders, which may also be the prefix of a Python."""
+    return tuple(path for path in read_only if path not in _system_folders())
+
+
+@cache
+def _system_folders() -> tuple[bytes, ...]:
+    return _resolved([*_SYSTEM, "/usr/local"])
+
+
+@cache
+def _private_files(_pid: int) -> PrivateFiles:
+    """Return the search of this process. A forked child must not take its parent's events."""
+    return PrivateFiles(_given(_platform()[0]))
 
 
 def _links(paths: Iterable[Path | str]) -> tuple[tuple[bytes, bytes], ...]:

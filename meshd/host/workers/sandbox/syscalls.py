@@ -8,6 +8,12 @@ import struct
 from functools import cache
 from typing import Any
 
+AT_FDCWD = -100
+"""The descriptor that stands for the working directory (linux/fcntl.h)."""
+
+_PR_CAP_AMBIENT = 47
+"""The `prctl` option that changes the capabilities which survive `execve` (linux/prctl.h)."""
+
 _PR_SET_NO_NEW_PRIVS = 38
 """The `prctl` option that stops `execve` from granting privileges (linux/prctl.h)."""
 
@@ -57,6 +63,13 @@ def holds(capabilities: int) -> bool:
 def withhold_from_programs(capability: int) -> None:
     """Keep the programs that this thread starts from getting the capability with this bit."""
     call("prctl", _PR_CAPBSET_DROP, capability.bit_length() - 1, 0, 0, 0)
+
+
+def pass_to_programs(capability: int) -> None:
+    """Let the programs that this thread starts have the capability with this bit, and no other."""
+    call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+    call("capset", _CAPABILITY_HEADER, _CAPABILITY_SETS.pack(*[capability] * 3, 0, 0, 0))
+    call("prctl", _PR_CAP_AMBIENT, 2, capability.bit_length() - 1, 0, 0)  # PR_CAP_AMBIENT_RAISE
 
 
 def drop_privileges(kept: int) -> None:
