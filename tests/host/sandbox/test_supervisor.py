@@ -188,6 +188,7 @@ def run_supervised(folder: Path, code: str, *, is_nested: bool = False) -> str:
 
         command = [sys.executable, "-S", "-c", code]
         process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True, preexec_fn=prepare)
+        supervisor.receive_listeners()
         supervisor.start()
         return str(patience.communicate(process, 60)[1]).strip().rpartition("\n")[2]
 

@@ -39,6 +39,7 @@ class CallSupervisor:
     def __init__(self, confinement: Confinement) -> None:
         # The command's first process sends the listener of its filter on `channel`.
         self._inbox, self.channel = socket.socketpair()
+        self._listeners: list[int] = []
         self._serving: Future[None] | None = None
         self.memory = SharedMemory(confinement)
         self._handlers: dict[str, Callable[[Notification], int | None]] = {
@@ -54,27 +55,37 @@ class CallSupervisor:
             "connect": partial(unix_sockets.connect, confinement=confinement),
         }
 
+    def receive_listeners(self) -> list[int]:
+        """Return the listener of the command that has just started, in a list, or an empty list.
+
+        It is readable while a call awaits `start`.
+        """
+        if select.select([self._inbox], [], [], 0)[0]:
+            self._listeners = socket.recv_fds(self._inbox, 1, 1)[1]
+        return self._listeners
+
     def start(self) -> None:
-        """Begin to answer the command, which has started, or raise RuntimeError."""
-        self._serving = _THREAD.submit(self._serve)
+        """Begin to answer the listener that has been received, or raise RuntimeError."""
+        for listener in self._listeners:
+            self._serving = _THREAD.submit(self._listen, listener)
 
     def close(self) -> None:
         """Stop answering, and free the run's shared memory. Any later call fails with ENOSYS."""
         self.channel.close()
-        with self._inbox, closing(self.memory):
+        try:
             if self._serving is not None:
                 self._serving.result()
-
-    def _serve(self) -> None:
-        drop_privileges(OWN_FILES | _TRACE)  # This thread may do what a command with mounts may.
-        for listener in socket.recv_fds(self._inbox, 1, 1)[1]:
-            try:
-                self._listen(listener)
-            finally:
-                os.close(listener)
+        finally:
+            while self._listeners:
+                os.close(self._listeners.pop())
+            self._inbox.close()
+            self.memory.close()
 
     def _listen(self, listener: int) -> None:
         """Answer calls until the command has ended or `channel` is closed."""
+        drop_privileges(OWN_FILES | _TRACE)  # This thread may do what a command with mounts may.
+        if self.channel.fileno() < 0:  # The thread could not start in time for this run.
+            return
         poll = select.poll()
         poll.register(listener, select.POLLIN)
         poll.register(self._inbox, select.POLLIN)
