@@ -19,12 +19,14 @@ Invalid UTF-8 raises `UnicodeDecodeError`, and values nested thousands of levels
 class MeshError(Exception):
     """Base class of meshd's errors, which carry a stable code and a human-readable message."""
 
-    def __init__(self, code: str, message: str) -> None:
+    def __init__(self, code: str, message: str, detail: str = "") -> None:
         super().__init__(message)
         self.code = code
         """A stable identifier that programs can match on, such as "no-route"."""
         self.message = message
         """An explanation for people of what is wrong, where, and what to do about it."""
+        self.detail = detail
+        """A fact for programs whose meaning depends on the code, or "" if there is none."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the error without its constructor, so that a worker process can raise it."""

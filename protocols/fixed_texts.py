@@ -1,15 +1,21 @@
 """The few parts of messages for people that another node or a client also reads as data.
 
-Release 0.10.0 reports these facts nowhere else, and reads them in our messages too. Each text is
+Release 0.11.0 reports these facts nowhere else, and reads them in our messages too. Each text is
 therefore written and read only here, and its wording is part of the protocol. Any other message may
 be reworded freely. A new fact gets an error code or a field instead.
+
+This release also sends the blob in `Finished.blob`, and the sequence number and the peer's code in
+the `detail` of an error, so the next one needs only the headings of tails.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Literal
 
+from protocols import cid as cids
+from protocols.errors import ProtocolError
 from protocols.types import Cid
 
 _BLOB_PREFIX = "blob "
@@ -27,9 +33,11 @@ def describe_faulty_blob(cid: Cid) -> str:
     return _BLOB_PREFIX + cid
 
 
-def faulty_blob(message: str) -> Cid:
-    """Return the blob that `describe_faulty_blob` has named. Other messages match no blob's id."""
-    return Cid(message.removeprefix(_BLOB_PREFIX))
+def faulty_blob(message: str) -> Cid | None:
+    """Return the blob that `describe_faulty_blob` has named, or None for any other message."""
+    with suppress(ProtocolError):
+        return cids.check(message.removeprefix(_BLOB_PREFIX))
+    return None
 
 
 def describe_later_record(kind: Literal["statement", "list"], sequence: int) -> str:

@@ -439,7 +439,7 @@ def stderr_end(text: str) -> str:
 class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A holder's report to the coordinator that a shard has succeeded or failed."""
 
-    optional_items = 6
+    optional_items = 7
 
     job: Job_
     shard: ShardIndex
@@ -474,6 +474,11 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """The answers and the standard error of a turn, or None unless the offer had `is_turn`."""
     turn_fault: TurnFault | None = None
     """How a turn's run has failed, or None for any other report, and from release 0.9.0."""
+    blob: Cid_ | None = None
+    """The missing or damaged blob that has made the run fail, or None if there is none.
+
+    Release 0.11.0 names it only in `message`.
+    """
 
 
 class Overdue(msgspec.Struct, frozen=True, array_like=True, tag="overdue"):

@@ -7,7 +7,7 @@ to the leader. It retransmits every second. Another operator's node gets only th
 "other-operator".
 
 The home of a service without guardians sets the bit of its name followed by "@". It reports that
-service only to a call with `is_extended`, and takes no "ask" or "stop" for it.
+service, but takes no "ask" or "stop" for it.
 
 A node that receives a removal deletes the service, unless it hears a leader and knows of no stop.
 It stores a tombstone, and retransmits the removal until the guardians and the origin have confirmed
@@ -84,8 +84,7 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
     verb: Literal["find", "show", "ask", "stop", "discard", "logs", "program", "update", "keep"]
     """The operation.
 
-    "keep", "logs", "program" and "update" go only to a node whose reply had `is_extended`. On
-    "discard", a node that hears no leader forgets the service.
+    On "discard", a node that hears no leader forgets the service.
     """
     service: Job_
     """The service's identity. For "find", it may also be its name."""
@@ -99,7 +98,7 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
     If ids of that turn or later have been evicted, an unknown id gets "outcome-unknown".
     """
     is_extended: bool = False
-    """Always true, since release 0.10.0 otherwise replies as to an older one."""
+    """Unused. It keeps the later fields in their places."""
     is_anonymous: bool = False
     """Whether the caller has made up `request`, only so that retransmissions are recognised."""
     wants_state: bool = False
@@ -214,7 +213,7 @@ class ServiceStatus(msgspec.Struct, frozen=True, array_like=True):
     oldest_id_at: Nanoseconds = 0
     """The time of the oldest remembered id, or 0 if it is unknown."""
     limitation: Text = ""
-    """A sentence on what the service cannot do until its guardians are upgraded, or ""."""
+    """Unused. It keeps the later fields in their places."""
     home: NamedNode | None = None
     """The node that manages a service without guardians."""
 
@@ -255,7 +254,7 @@ class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-re
     head: Annotated[bytes, Meta(max_length=HEAD_BYTES_MAX)] | None = None
     """The first bytes of `state`, or None if the sender does not have them."""
     is_extended: bool = False
-    """Always true, since release 0.10.0 otherwise takes the sender for an older one."""
+    """Unused. It keeps the later fields in their places."""
     is_cut: bool = False
     """Whether the state is longer than `head`."""
     answer: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)] | None = None

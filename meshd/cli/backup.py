@@ -23,8 +23,8 @@ from meshd.client.local_mesh import FOLDER, is_listening, is_local_mesh
 from meshd.host.adapters.clock import MissionClock, parse_epoch
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
-from meshd.host.config import load_config, read_settings
-from protocols.errors import InputError, MeshError
+from meshd.host.config import load_config
+from protocols.errors import InputError
 
 if TYPE_CHECKING:
     from meshd.host.backup.manifest import BackupManifest, CheckedBackup
@@ -140,12 +140,11 @@ def declare_home_restored(home: Path, flags: Mapping[str, Any]) -> None:
     restoration = declare_rollback(home, MissionClock(epoch, config.speed, anchor).now())
     print_status(f"{home} is declared restored; later starts need no --restored")
     print_status(*_describe_open_work(_open_work(restoration)))
-    if config.trust:
-        warn_of_lost_revocations("the home is an older copy")
+    warn_of_lost_revocations("the home is an older copy")
 
 
 def warn_of_lost_revocations(reason: str) -> None:
-    """Warn that a node of a closed mesh may have forgotten revocations, and say what to do."""
+    """Warn that a node may have forgotten revocations, and say what to do."""
     print_warning(
         f"{reason}, so this node may accept revoked tokens and certificates until it links to a "
         "node that knows of them; if none does, repeat each `meshd operator revoke` here"
@@ -254,21 +253,13 @@ def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool
             print_status(f"the replaced files stay in {restored.replaced} until you delete them")
         print_status(f"start it: meshd up --home {shlex.quote(str(home))}")
     _warn_of_gaps(restored.backup)
-    if restored.revocation_doubt and _may_be_closed(home):
+    if restored.revocation_doubt:
         warn_of_lost_revocations(restored.revocation_doubt)
     if grants := [what for name, what in GRANTS.items() if name in manifest.files]:
         back = f"access is as it was at the backup ({', '.join(grants)})"
         print_warning(f"{back}; withdraw again whatever you have withdrawn since")
     if is_listening(original := Path(manifest.homes[0])):
         print_warning(f"a daemon still runs at {original}; never run two with the same key")
-
-
-def _may_be_closed(home: Path) -> bool:
-    """Return whether a home's settings trust an operator, or cannot be read."""
-    try:
-        return bool(read_settings(home).get("trust"))
-    except MeshError:
-        return True
 
 
 def _open_work(restoration: Restoration) -> dict[str, list[Any]]:

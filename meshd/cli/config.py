@@ -27,8 +27,6 @@ from meshd.host.adapters.user_files import (
 from meshd.host.config import (
     FILE,
     LISTS,
-    NEWER_FILE,
-    NEWER_KEYS,
     PREFIX,
     RIVALS,
     Config,
@@ -281,7 +279,7 @@ def _change(home: Path, changes: dict[str, Any], json: bool) -> None:
     for key, value in changed.items():
         print_status(f"{key} is unset" if value is None else f"{key} = {_text(value)}")
     outcome = "takes effect at the next start" if changed else "is unchanged"
-    print_status(f"{home / (FILE if changes.keys() - NEWER_KEYS else NEWER_FILE)} {outcome}")
+    print_status(f"{home / FILE} {outcome}")
     for variable in (PREFIX + key.upper() for key in changes):
         if variable in os.environ:
             print_warning(f"{variable} is set and overrides the value in the file")

@@ -300,7 +300,7 @@ def publish_statements(
 def later_sequence(error: MeshError) -> int:
     """Return the sequence number that made a daemon refuse a record, or 0 for any other error."""
     is_stale = error.code in ("stale-record", "stale-revocations")
-    return later_record(error.message) if is_stale else 0
+    return int(error.detail or later_record(error.message)) if is_stale else 0
 
 
 def show(operator: Folder = None, at: At = None, json: Json = False) -> None:

@@ -179,7 +179,6 @@ def _replication(answer: dict[str, Any]) -> list[tuple[str, object]]:
         ("guardians", ", ".join(answer["guardians"])),
         ("address", answer["address"]),
         ("ids", _ids(answer)),
-        *([("limited", answer["limitation"])] if answer.get("limitation") else ()),
     ]
 
 

@@ -294,8 +294,7 @@ def _start(
         from meshd.cli.backup import warn_of_lost_revocations
 
         _renew_store(folder)
-        if config.trust:
-            warn_of_lost_revocations("the store is new")
+        warn_of_lost_revocations("the store is new")
     remembered = describe_remembered(folder, config, flags)
 
     def started(facts: Mapping[str, Any]) -> None:

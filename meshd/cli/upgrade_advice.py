@@ -10,11 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from meshd.base.names import some_names
 from meshd.cli.finding import Finding
 from meshd.cli.output import format_count
 from meshd.client.connection import Client
-from protocols.features import V11, sandbox_in
 from protocols.types import NodeId
 
 
@@ -23,7 +21,6 @@ def upgrade_findings(client: Client, status: dict[str, Any]) -> Iterator[Finding
     nodes = client.get("/v1/nodes")
     if status["trust"]["open"]:
         yield from _adoption(client, status, nodes)
-    yield from _resident_sandboxes(client, nodes)
 
 
 def _adoption(
@@ -51,31 +48,3 @@ def _adoption(
     if status["plan"] is not None and (vacant := status["plan"]["sites"] - len(sites)) > 0:
         found = f"no node is known at {format_count(vacant, 'site')} of the constellation"
         yield Finding("trust", "warning", found, "add any that runs there, or it is locked out")
-
-
-def _resident_sandboxes(client: Client, nodes: list[dict[str, Any]]) -> Iterator[Finding]:
-    """Name the resident programs whose nodes will confine them further after their upgrade."""
-    levels = {
-        row["node"]: sandbox_in(row["features"]) for row in nodes if V11 not in row["features"]
-    }
-    if not levels:
-        return
-    upgraded = {row["node"] for row in nodes} - levels.keys()
-    for program in client.get("/v1/residents"):
-        names = [
-            each["node_name"]
-            for each in program["nodes"]
-            if each["node"] not in upgraded and levels.get(each["node"]) != "strict"
-        ]
-        if names:
-            found = (
-                f"after the upgrade, the default sandbox keeps {program['name']} from the network, "
-                f"the files and the devices of {some_names(names)}"
-            )
-            advice = (
-                "after the installation and before the start there, run the first command if it "
-                "needs the network, and the second with the paths that it needs"
-            )
-            settings = ("sandbox basic", "share READ_PATH WRITTEN_PATH:rw")
-            commands = tuple(f"meshd config set {each}" for each in settings)
-            yield Finding("upgrade", "warning", found, advice, commands)

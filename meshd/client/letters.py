@@ -88,8 +88,6 @@ class LetterCalls:
         query["wait_s"] = str(FIRST_POLL_S if wait else 0.0)
         query |= {"urgent": "true"} if urgent else {}
         answer = self._client.post_bytes("/v1/letters", query, _encoded(body))
-        if warning := answer.get("warning"):  # A daemon of 0.10.0 accepts a letter that is late.
-            warn(warning)
         refusal = ""
         if wait:
             answer, refusal = await_receipt(self._client, answer, node, port, warn)

@@ -103,14 +103,9 @@ def order_model(
     path = f"{served_path(built.name)}/update" if is_update else "/v1/served"
     request = built.request | ({"retry": retry} if is_update else {"name": built.name})
     with naming_options({}, _OPTION_OF_KEY):
-        try:
-            checked = dict(client.post(path, **request, dry_run=True))
-            if dry_run or not checked["changes"]:
-                return checked
-        except InputError as error:
-            if error.code != "bad-request" or is_update or dry_run or request["project"]:
-                raise
-            del request["program"], request["project"]  # Release 0.10.0 knows neither.
+        checked = dict(client.post(path, **request, dry_run=True))
+        if dry_run or not checked["changes"]:
+            return checked
         upload(client, built.package.blobs, progress)
         return dict(client.post(path, **request))
 

@@ -12,9 +12,6 @@ from meshd.core.effects import RunShard
 from protocols.files import OutputFile, PublishedFile
 from protocols.types import Cid, NodeId
 
-FILES_DISCARDED_NOTE = "[the files in out/ of earlier stages are discarded, because "
-"""The start of the line in a shard's log by which a worker of 0.10.0 says that it lacked those."""
-
 UPSTREAM_MISSING = "upstream-missing"
 """The error code of a shard that cannot get the files that earlier stages left in `out/`."""
 

@@ -3,9 +3,6 @@
 - A new home is certified by the personal operator, and trusts only that.
 - An open home of an earlier release links only to the nodes that it remembers.
 - A home with the file of `meshd operator adopt` trusts that file's operator and nodes.
-
-The result is saved as the setting `trust`, in files that release 0.10.0 can read, so that a
-rollback never opens a mesh.
 """
 
 from __future__ import annotations
@@ -41,7 +38,7 @@ from meshd.host.adapters.trust_files import (
     read_trust,
 )
 from meshd.host.adapters.user_files import read_user_settings
-from meshd.host.config import Config, read_settings, write_settings
+from meshd.host.config import Config
 from meshd.host.remembered_nodes import remembered_nodes
 from protocols.certificate import Certificate, decode_certificate
 from protocols.errors import MeshError
@@ -76,13 +73,11 @@ class ClosedHome:
         adoption = read_adoption(self._home / ADOPTED)
         files = self._config.trust if is_chosen else (str(self._automatic_file(adoption)),)
         policy = read_trust(files, self._certificate if self._has_certificate else None)
-        if not is_chosen:
-            self._save_setting(files)
-        elif not policy.open and not (self._home / OWN_OPERATOR).exists():
+        if is_chosen and not policy.open and not (self._home / OWN_OPERATOR).exists():
             with suppress(MeshError):  # The file keeps the home closed if `trust` is ever unset.
                 self._write(OWN_OPERATOR, _card(policy.operators[0].id))
         if adoption is not None and (self._me in adoption.adopted or not policy.open):
-            # The automatic list is only for a rollback. Here it would keep invited nodes out.
+            # The automatic list only outlasts a lost file. Here it would keep invited nodes out.
             policy = policy if is_chosen else replace(policy, allow=())
             policy = policy.with_adoption(adoption, self._me)
         if adoption is not None and policy.open:
@@ -153,13 +148,6 @@ class ClosedHome:
         if not os.access(path, os.F_OK) or read_user_settings(path) != text:
             write_atomically(path, text.encode(), 0o644)
         return path
-
-    def _save_setting(self, files: tuple[str, ...]) -> None:
-        """Save the setting for earlier releases. This one finds the files without it."""
-        with suppress(MeshError):  # A deployment may keep config.toml read-only.
-            saved = read_settings(self._home).get("trust", ())
-            if not self._has_chosen((saved,) if isinstance(saved, str) else saved):
-                write_settings(self._home, {"trust": list(files)})
 
 
 def _card(operator: NodeId) -> str:

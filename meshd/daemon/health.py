@@ -25,15 +25,10 @@ SUBJECTS = {
     "file-refused": "a file was refused",
     "file-unpublished": "files stay unpublished",
     "files-full": "files wait for room",
-    "standing-expired": "a standing job was deleted after 30 days without its submitter",
-    "standing-full": "a standing job skipped a file",
     "standing-reset": "a node of a standing job may have lost files or results",
     "standing-result-lost": "a result of a standing job was lost",
 }
-"""The start of the message for each code whose report only names what is affected.
-
-Only nodes of the previous release report "standing-expired" and "standing-full".
-"""
+"""The start of the message for each code whose report only names what is affected."""
 
 _MAKE_ROOM = (
     "let standing jobs remove their files (--remove-files) and collect their results, delete "
@@ -72,8 +67,6 @@ ADVICE = {
     "orbit-expiring": _NEW_ORBITS,
     "resident-crash-loop": "read `meshd resident logs NAME`, then update or stop the program",
     "row-set-aside": "check that the node's jobs and files are complete",
-    "standing-expired": "check its results for gaps: only files that are still published run again",
-    "standing-full": "collect the results of the job, and publish the skipped files again",
     "standing-reset": "check the job's results for gaps, and publish the missing files again",
     "standing-result-lost": f"publish its file again if that still exists; {_CHECK_DISK}",
     "store-filling": _MAKE_ROOM,

@@ -10,7 +10,6 @@ from pathlib import Path
 from meshd.base.distribution import has_runtime
 from meshd.daemon.api.schema import SandboxStatus
 from meshd.daemon.api.socket_path import outside_folders
-from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.certificate_authority import KEY
 from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.config import Config
@@ -19,9 +18,6 @@ from meshd.node.node import Node
 from meshd.scheduler.jobs.job_ids import IdKind, parse_id
 from protocols.errors import MeshError
 from protocols.types import NodeId
-
-_MARKER = "sandboxed"
-"""Name of the file without which release 0.10.0 would run a used home's jobs unconfined."""
 
 
 @contextmanager
@@ -32,10 +28,8 @@ def hidden_from_jobs(home: Path, sandbox: Sandbox, trust: Iterable[str] = ()) ->
         trust: The files of the trusted operators. A key that lies beside one is hidden too.
 
     Raises:
-        MeshError: If the home cannot be written, or the control socket has no private folder.
+        MeshError: If the control socket has no private folder.
     """
-    if not (home / _MARKER).exists():
-        write_atomically(home / _MARKER, b"Release 0.10.0 needs this file to confine jobs.\n")
     keys = (Path(path).expanduser().resolve().parent / KEY for path in trust)
     sandbox.hide(*outside_folders(home), *filter(os.path.exists, keys))
     with sandbox.hiding_home(home):

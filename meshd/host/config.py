@@ -53,11 +53,8 @@ PREFIX = "MESHD_"
 FILE = "config.toml"
 """Name of the configuration file in the daemon's home."""
 
-NEWER_FILE = "config-0.11.toml"
-"""Name of the file that stores `NEWER_KEYS`, and that is read as a part of config.toml."""
-
-NEWER_KEYS = ("share",)
-"""The settings that would keep release 0.10.0 from starting if config.toml had them."""
+SHARE_FILE = "config-0.11.toml"
+"""Name of the file in which release 0.11.0 saves `share`. It is read as a part of config.toml."""
 
 LISTS = (
     "listen",
@@ -216,7 +213,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     share: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
     """Folders and devices that this node's programs may read, each as PATH, or also change, as
-    PATH:rw. It is saved in `config-0.11.toml`.
+    PATH:rw.
     """
     accept_jobs: Literal["auto", "yes", "no"] = "auto"
     """Whether to run work submitted by other nodes. `auto` does so only if all listen and announce
@@ -404,7 +401,7 @@ def _layers(
     above = environment | given
     replaced = {*RETIRED, *above, *(rival for key, rival in RIVALS.items() if above.get(key))}
     file: dict[str, Any] = {}
-    for document in (_read_file(home, NEWER_FILE), _read_file(home)):
+    for document in (_read_file(home, SHARE_FILE), _read_file(home)):
         kept = {key: value for key, value in document.data.items() if key not in replaced}
         _convert(replace(document, data=kept))
         file |= kept
@@ -456,7 +453,7 @@ def _api_faults(config: Config) -> Iterator[str]:
         )
 
 
-def read_settings(home: Path, names: Iterable[str] = (NEWER_FILE, FILE)) -> dict[str, Any]:
+def read_settings(home: Path, names: Iterable[str] = (SHARE_FILE, FILE)) -> dict[str, Any]:
     """Return the unvalidated contents of the files of settings, which need not exist.
 
     Raises:
@@ -468,15 +465,14 @@ def read_settings(home: Path, names: Iterable[str] = (NEWER_FILE, FILE)) -> dict
 def write_settings(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
     """Update the files of settings and return the entries that actually changed.
 
-    A value of None removes its key. Any of `NEWER_KEYS` that config.toml has is moved out of it.
+    A value of None removes its key.
 
     Raises:
         MeshError: "unwritable-file" if a file cannot be written.
     """
     before = read_settings(home)
-    wanted = before | dict(changes)
-    _write_file(home, NEWER_FILE, {key: wanted.get(key) for key in NEWER_KEYS})
-    _write_file(home, FILE, {**changes, **dict.fromkeys(NEWER_KEYS)})
+    _write_file(home, FILE, changes)
+    _write_file(home, SHARE_FILE, dict.fromkeys(changes))
     return {key: value for key, value in changes.items() if before.get(key) != value}
 
 

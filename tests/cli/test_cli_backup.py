@@ -101,12 +101,10 @@ def test_a_restore_warns_that_withdrawn_access_is_back(tmp_path: Path) -> None:
     run(home, "backup", tmp_path / "backup")
     done = meshd("restore", str(tmp_path / "backup"), home=tmp_path / "new")
     assert done.code == 0 and "access is as it was at the backup (users)" in done.err
-    assert "revoke" not in done.err
 
 
-def test_a_restore_in_a_closed_mesh_warns_unless_it_keeps_the_revocations(tmp_path: Path) -> None:
+def test_a_restore_warns_unless_it_keeps_the_revocations(tmp_path: Path) -> None:
     with closing(UsedHome(tmp_path)) as home:
-        (home.path / "config.toml").write_text('trust = ["operator.toml"]')
         home.back_up()
     for target, is_kept in ((home.path, True), (home.new, False)):
         done = meshd("restore", str(home.backup), "--force", "--json", home=target)

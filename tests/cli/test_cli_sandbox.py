@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshd.client import Mesh
-from meshd.host.config import FILE, load_config, read_settings
+from meshd.host.config import FILE, SHARE_FILE, load_config, read_settings
 from meshd.host.workers.sandbox.support import kernel_support
 from tests import patience
 from tests.cli.conftest import CommandRun, meshd, up
@@ -58,14 +58,14 @@ def test_a_bad_share_is_refused(tmp_path: Path, share: str, fault: str) -> None:
     assert (refused.code, fault in refused.err) == (2, True), refused
 
 
-def test_a_share_is_saved_apart_from_config_toml_and_may_go_missing(start, tmp_path: Path) -> None:
+def test_a_share_of_the_last_release_is_read_and_may_go_missing(start, tmp_path: Path) -> None:
     home = tmp_path / "a"
     home.mkdir()
-    (home / FILE).write_text(f'share = ["{tmp_path}/camera"]\n')
+    (home / SHARE_FILE).write_text(f'share = ["{tmp_path}/camera"]\n')
     start("a")
-    assert "share" not in read_settings(home, [FILE])
     assert load_config(home, {}, {}).share == (f"{tmp_path}/camera",)
     assert "will not find it" in meshd("config", "set", "share", "/absent:rw", home=home).err
+    assert read_settings(home, [FILE])["share"] == ["/absent:rw"]
     assert meshd("config", "unset", "share", home=home).code == 0
     assert load_config(home, {}, {}).share == ()
 

@@ -65,6 +65,7 @@ def test_an_update_can_return_to_a_default(specs, options, lost):
 
 
 def test_a_reservation_goes_with_its_memory_limit(specs):
+    specs[0]["limits"]["reserved_mb"] = 1_024
     invoke(service_run.update, "s --memory 100 -- cat")
     assert ["reserved_mb" in spec["limits"] for spec in specs] == [True, False]
 

@@ -21,9 +21,8 @@ from meshd.host.adapters.trust_files import (
     CERTIFICATE,
     certificate_text,
     read_adoption,
-    read_trust,
 )
-from meshd.host.config import load_config, read_settings, write_settings
+from meshd.host.config import load_config, write_settings
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.certificate import ELEMENTS
 from protocols.errors import MeshError
@@ -49,12 +48,6 @@ def certificate_of(home: Path, policy):
     return verify_certificate(policy.certificate, id_of(home), policy, verify)
 
 
-def after_rollback(home: Path):
-    """Return the policy that release 0.10.0 reads from a home."""
-    own = home / CERTIFICATE
-    return read_trust(tuple(read_settings(home)["trust"]), own if own.exists() else None)
-
-
 def open_home(home: Path, *seeds: Path) -> Path:
     """Make the home of an open daemon of an earlier release, with some bootstrap nodes."""
     id_of(home)
@@ -75,7 +68,7 @@ def test_no_test_uses_the_developers_own_operator(monkeypatch, tmp_path):
 def test_a_users_homes_get_one_operator_and_another_users_do_not(tmp_path, monkeypatch):
     a, b = start(tmp_path / "a"), start(tmp_path / "b")
     assert a.operators == b.operators != ()
-    assert after_rollback(tmp_path / "a") == a == start(tmp_path / "a")
+    assert a == start(tmp_path / "a")
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "other"))
     assert not a.trusts(start(tmp_path / "c").operators[0].id)
 
@@ -116,7 +109,7 @@ def test_a_home_that_has_moved_keeps_its_operator(tmp_path):
     policy = start(tmp_path / "a")
     moved = (tmp_path / "a").rename(tmp_path / "b")
     shutil.rmtree(tmp_path / "data")
-    assert start(moved) == policy == after_rollback(moved)
+    assert start(moved) == policy
 
 
 @pytest.mark.parametrize("is_given", [False, True])
@@ -142,7 +135,7 @@ def test_an_open_home_lists_the_nodes_that_it_knows_and_takes_no_certificate(tmp
     policy = start(home)
     assert (policy.allow, policy.certificate) == ((id_of(tmp_path / "b"),), None)
     write_settings(home, {"bootstrap": None})
-    assert after_rollback(home) == policy == start(home)
+    assert policy == start(home)
 
 
 def test_an_open_local_mesh_gets_the_personal_operator_so_that_it_can_grow(tmp_path):
@@ -167,7 +160,7 @@ def test_no_stored_home_is_open_to_all(tmp_path, store):
     assert policy.operators or policy.allow
 
 
-def test_an_adopted_home_rolls_back_to_a_list_of_the_whole_fleet(tmp_path):
+def test_an_adopted_home_that_loses_its_file_keeps_a_list_of_the_whole_fleet(tmp_path):
     home = open_home(tmp_path / "a", tmp_path / "stranger")
     start(home)
     fleet = {id_of(home), id_of(tmp_path / "b")}
@@ -175,8 +168,9 @@ def test_an_adopted_home_rolls_back_to_a_list_of_the_whole_fleet(tmp_path):
     policy = start(home, "London")
     assert (set(policy.adopted), policy.allow) == (fleet, ())
     assert certificate_of(home, policy).site == "London"
-    earlier = after_rollback(home)
-    assert (set(earlier.allow), earlier.operators, earlier.certificate) == (fleet, (), None)
+    (home / ADOPTED).unlink()
+    listed = start(home, "London")
+    assert (set(listed.allow), listed.operators, listed.certificate) == (fleet, (), None)
 
 
 def test_a_node_that_the_adoption_omits_is_told_so_and_keeps_its_list(tmp_path, capsys):

@@ -96,7 +96,7 @@ async def test_strangers_are_kept_out(fast_group: DaemonGroup) -> None:
     stranger = await fast_group.up("stranger", Config(name="stranger", trust=(str(listing),)))
     with pytest.raises(MeshError, match=r"shows no certificate.*meshd operator invite") as refused:
         await stranger.api.links.connect(ConnectRequest(a.addresses[0]))
-    assert refused.value.code == "refused-there"
+    assert (refused.value.code, refused.value.detail) == ("refused-there", "no-certificate")
     (refusal,) = stranger.api.nodes.status().refused_by
     assert (refusal.node, refusal.code) == (a.identity.node_id, "no-certificate")
     fast_group.join(stranger, a)

@@ -469,11 +469,6 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The letter's stream is already past it, so it cannot be read in order.",
             "Send it again unless it has been read.",
         ),
-        "stream-unsafe": (
-            "The sender was restored from a backup that is ahead of its clock, and a receiver that "
-            "is too old could discard the letter unnoticed.",
-            "Check the sender's clock, upgrade the receiver, or send the letter without a stream.",
-        ),
         "share-full": (
             "The receiver has too many unread letters from this sender.",
             "Read them at the receiver. The sender retries automatically.",

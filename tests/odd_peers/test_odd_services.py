@@ -89,7 +89,7 @@ def test_no_altered_reply_ends_a_caller(world, verb):
     placeholder = 123_456_789
     reply = ServiceReply(placeholder, services=(status,), turn=1, state=status.state, head=b"x")
     turn = ReportedTurn(1, 1, status.host, "", 1, is_trial=False, stderr="x")
-    reply = replace(reply, is_extended=True, logs=(turn,))
+    reply = replace(reply, logs=(turn,))
     calls = world.node("d").service_calls.caller
     outcomes = set()
     for name in "abc":

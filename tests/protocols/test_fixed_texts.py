@@ -1,11 +1,14 @@
-"""The texts that release 0.10.0 writes and reads as data keep their wording."""
+"""The texts that release 0.11.0 writes and reads as data keep their wording."""
 
 from protocols import fixed_texts
+from protocols.cid import cid_of
 
 
 def test_a_faulty_blob_is_named_as_in_release_0_9_0():
-    assert fixed_texts.describe_faulty_blob("bafk") == "blob bafk"
-    assert fixed_texts.faulty_blob("blob bafk") == "bafk"
+    cid = cid_of(b"")
+    assert fixed_texts.describe_faulty_blob(cid) == f"blob {cid}"
+    assert fixed_texts.faulty_blob(f"blob {cid}") == cid
+    assert fixed_texts.faulty_blob("blob bafk") is None
 
 
 def test_a_later_record_is_found_whatever_the_words_around_it():

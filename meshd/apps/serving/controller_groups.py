@@ -37,7 +37,6 @@ from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
-from protocols.features import V11
 from protocols.serve import ControlState, ControlTerm
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
@@ -157,8 +156,6 @@ class ControllerGroups:
         """
         context = self._context
         term = state.term
-        if self._is_foreign_stop(state):  # The reply ends its retransmission.
-            return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
         if term.is_stopped:
             self.bury(term, state.reason or "")
         if term.model not in self.by_model:
@@ -176,15 +173,6 @@ class ControllerGroups:
         elif state.deployment:
             self.by_model[term.model].on_deployment(term, _parse_deployment(state))
         return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
-
-    def _is_foreign_stop(self, state: ControlState) -> bool:
-        """Return whether a user has stopped another operator's model, as release 0.5.0 allows."""
-        term = state.term
-        if not term.is_stopped or state.reason:
-            return False
-        group = self.by_model.get(term.model)
-        origin = origin_of(group) if group else (term.origin, None)
-        return self._context.node.scheduler.ownership.is_stranger(term.controller, *origin)
 
     def _with_reason(self, model: int, states: Outgoing) -> Outgoing:
         """Add to a group's messages why its model was cancelled, if it was."""
@@ -320,10 +308,6 @@ class _MeshView:
         return running.deployment.spec.id == self.deployment.spec.id
 
     def can_stand_by(self, node: NodeId) -> bool:
-        member = self.context.node.cluster.directory.members.get(node)
-        knows_versions = member is not None and V11 in member.presence.features
-        if self.deployment.ordered.identity.number > 1 and not knows_versions:
-            return False  # After a takeover, it would serve the first version.
         versions = self.deployment, self.deployment.wanted
         reader = self.coverage_reader
         return reader.is_able(node) and any(_may_copy(reader, each, node) for each in versions)

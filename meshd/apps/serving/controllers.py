@@ -469,16 +469,7 @@ class ModelControllers:
 
     def _send(self, outgoing: Outgoing) -> None:
         for node, message in outgoing:
-            if not (isinstance(message, Directory) and self._may_mistake(node, message)):
-                self._messenger.send(node, message)
-
-    def _may_mistake(self, node: NodeId, directory: Directory) -> bool:
-        """Return whether a node may take a new version for a rival, and end the model for it.
-
-        A standby of release 0.10.0 would do so until it has learnt of its dismissal.
-        """
-        group = None if directory.model is None else self.groups.by_model.get(directory.model)
-        return group is not None and group.is_dismissing(node)
+            self._messenger.send(node, message)
 
     def _create_controller(self, deployment: Deployment) -> ModelController:
         context = self._context

@@ -267,8 +267,9 @@ def _stream(request: Request, rows: AsyncIterator[Any]) -> StreamingResponse:
 # --- errors ---------------------------------------------------------------------------------------
 
 
-def _error(status: int, code: str, message: str) -> Response:
-    body = msgspec.json.encode({"error": {"code": code, "message": message}})
+def _error(status: int, code: str, message: str, detail: str = "") -> Response:
+    error = {"code": code, "message": message} | ({"detail": detail} if detail else {})
+    body = msgspec.json.encode({"error": error})
     return Response(body, status, media_type="application/json")
 
 
@@ -276,7 +277,7 @@ async def error_response(request: Request, error: Exception) -> Response:
     """Convert a `MeshError` into a JSON error response with a matching HTTP status."""
     assert isinstance(error, MeshError)
     other = 404 if isinstance(error, NotFound) else 400 if isinstance(error, InputError) else 409
-    return _error(_STATUS.get(error.code, other), error.code, error.message)
+    return _error(_STATUS.get(error.code, other), error.code, error.message, error.detail)
 
 
 async def not_found_response(request: Request, error: Exception) -> Response:

@@ -32,6 +32,7 @@ from meshd.network.forwarding.handshake import REFUSED
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Prediction
 from protocols.errors import InputError, MeshError
+from protocols.fixed_texts import peer_refusal_code
 from protocols.forward import CONGESTED, PacketIds, addressed_site
 from protocols.link import SEED_FEATURE
 from protocols.packet_labels import PacketLabel
@@ -182,12 +183,6 @@ class LinksApi:
     def _redial_warning(self, node: NodeId) -> str | None:
         """Return the reason why the link to a node may return after it is removed, or None."""
         name = self._names.name_of(node)
-        directory = self._node.cluster.directory
-        if directory.is_too_old(node) and node in self._node.neighbours.callers:
-            return (
-                f"{name} runs an earlier release, and will dial again; "
-                f"run this there: meshd disconnect {self._me}"
-            )
         if self._node.config.instance is None and self._node.neighbours.ready_link(node) is None:
             return (
                 f"{name} is not linked, and will dial again if it made the link; disconnect there"
@@ -405,7 +400,6 @@ def _connect_failure(address: str, failures: list[Note]) -> MeshError:
         return MeshError(note.code, message)
     code = str(note.fields.get("code", note.code))
     message = str(note.fields.get("message", "")) or f"{address}: {code}"
-    reason = message.partition(":")[0] if code == REFUSED else code
-    return MeshError(
-        code, f"{message}; {_HOW_TO_JOIN[reason]}" if reason in _HOW_TO_JOIN else message
-    )
+    peer_code = peer_refusal_code(message) if code == REFUSED else ""
+    advice = _HOW_TO_JOIN.get(peer_code or code)
+    return MeshError(code, f"{message}; {advice}" if advice else message, peer_code)

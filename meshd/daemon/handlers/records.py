@@ -90,7 +90,7 @@ class RecordsApi:
             in_force = describe_later_record("statement", max(later))
             message = f"the change is not in force: {in_force}"
             advice = "sign it from the latest copy of the operator's folder"
-            raise MeshError("stale-record", f"{message} of its operator; {advice}")
+            raise MeshError("stale-record", f"{message} of its operator; {advice}", str(max(later)))
 
     def _is_held(self, entry: StatementEntry) -> bool:
         """Return whether the node has a statement, or one that supersedes it."""
@@ -107,12 +107,13 @@ class RecordsApi:
         if set(entries_of(statement.body)).difference(
             self._node.trust.revoked_by(statement.author)
         ):
-            in_force = describe_later_record("list", self._node.gossip.sequence(entry.tag))
+            later = self._node.gossip.sequence(entry.tag)
+            in_force = describe_later_record("list", later)
             message = (
                 f"the revocation is not in force: its list has the number {statement.sequence}, "
                 f"but {in_force}; revoke from the latest copy of the operator's folder"
             )
-            raise MeshError("stale-revocations", message)
+            raise MeshError("stale-revocations", message, str(later))
 
     def _checked(self, data: bytes) -> StatementEntry:
         """Decode a record and verify its kind, signature, date and author's authority."""

@@ -188,8 +188,7 @@ def _fetch(
     if len(distributions) > WHEELS_MAX:
         message = f"they need {len(distributions)} packages, and the limit is {WHEELS_MAX}"
         raise InputError("bad-requirement", message)
-    # A node of release 0.3.0, which has no installer, counts as having patch release 0.
-    pack = partial(pack_wheel, cache=folder.parent, has_launchers=python.endswith(".0"))
+    pack = partial(pack_wheel, cache=folder.parent)
     with ThreadPoolExecutor(os.cpu_count()) as threads:  # zlib releases the interpreter's lock.
         return list(threads.map(lambda each: _stored(each, pack(each)), distributions))
 

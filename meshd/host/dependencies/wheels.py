@@ -15,32 +15,29 @@ from importlib.metadata import Distribution
 from pathlib import Path
 
 from meshd.host.adapters.atomic_file import replacing_file
-from meshd.host.dependencies.shebangs import PLACEHOLDER, script_body, with_launcher
+from meshd.host.dependencies.shebangs import PLACEHOLDER, script_body
 
 _LOCAL_FILES = ("INSTALLER", "REQUESTED", "RECORD", "direct_url.json", "uv_cache.json")
 """The files in a `.dist-info` folder that describe one installation, and not the package."""
 
 
-def pack_wheel(dist_info: Path, cache: Path, *, has_launchers: bool = False) -> Path:
+def pack_wheel(dist_info: Path, cache: Path) -> Path:
     """Return the wheel of a distribution in a prefix, packing it unless `cache` already has it.
 
     Scripts get their `#!python` back, and those of entry points are left out, so that the node's
     installer treats them as in the original wheel.
-
-    Args:
-        has_launchers: Pack all scripts ready to run instead, for a node without an installer.
     """
     dist_info = dist_info.resolve()
     distribution = Distribution.at(dist_info)
     scripts = dist_info.parents[3] / "bin"
     local = {dist_info / name for name in _LOCAL_FILES}
-    for group in () if has_launchers else ("console_scripts", "gui_scripts"):
+    for group in ("console_scripts", "gui_scripts"):
         local |= {scripts / point.name for point in distribution.entry_points.select(group=group)}
     paths = {Path(os.path.normpath(dist_info.parent / file)) for file in distribution.files or ()}
     members = sorted((_member_name(path, dist_info), path) for path in paths - local)
     # The hashes in a RECORD are the package's own claim, and may be missing.
     contents = [(name, file_digest(path)) for name, path in members]
-    key = hashlib.sha256(repr((has_launchers, contents)).encode()).hexdigest()[:32]
+    key = hashlib.sha256(repr(contents).encode()).hexdigest()[:32]
     wheel = cache / f"{dist_info.stem}.{key}.zip"
     if wheel.exists():
         return wheel
@@ -55,7 +52,7 @@ def pack_wheel(dist_info: Path, cache: Path, *, has_launchers: bool = False) -> 
                 _add_file(archive, name, source)
             else:
                 with archive.open(name, "w") as packed:
-                    packed.write(with_launcher(body) if has_launchers else PLACEHOLDER + body)
+                    packed.write(PLACEHOLDER + body)
         record = f"{dist_info.name}/RECORD"
         with archive.open(record, "w") as packed:
             for name in (*dict(members), record):

@@ -22,7 +22,6 @@ from meshd.host.jobfiles.validate import spec_faults
 from protocols.bounds import ENV_SIZE
 from protocols.errors import InputError
 from protocols.jobspec import CPU, RETRIES, JobSpec, Limits
-from protocols.reservations import PYTHON_MEMORY_MB
 
 INPUT_NAMES_CHARS_MAX = 400_000
 """Maximum total length of a job's input names, which are replicated. Long names are cut."""
@@ -249,8 +248,6 @@ def _work(
     limits = msgspec.to_builtins(work.limits)
     if work.limits.cores == 1:  # A repeated id must give the job that is stored.
         del limits["cores"]
-    if work.limits.memory_mb == PYTHON_MEMORY_MB:  # Release 0.10.0 would take it for a default.
-        limits["reserved_mb"] = work.limits.reservation_mb
     if (
         model is not None
         and model.size > LARGE_MODEL_BYTES

@@ -26,10 +26,10 @@ COUNT_ROW = RowKind("letter-count", decode_count, RowPolicy.REWRITTEN)
 """The stored row that holds the highest reserved sequence number for stream letters."""
 
 RESTORED_COUNT_ROW = RowKind("letter-count-restored", decode_count, RowPolicy.REWRITTEN)
-"""The stored row that holds the count of a restored backup, until the clock exceeds it."""
+"""A row that releases up to 0.11.0 stored after a restore. Nothing reads it."""
 
 NUMBERING_ROWS = (EPOCH_ROW.prefix, COUNT_ROW.prefix, RESTORED_COUNT_ROW.prefix)
-"""The keys of all rows that `StreamNumbering` stores."""
+"""The keys of all rows of the numbering."""
 
 COUNT_BLOCK = 100
 """Number of letter sequence numbers reserved per disk write, so that a crash never reuses one."""
@@ -55,7 +55,6 @@ class StreamNumbering:
         self.epoch = 0
         self.count = 0
         self._reserved = 0
-        self._restored_count = 0
         self._ahead_ns = 0
         """The steady clock's offset when the count was last raised to the clock."""
 
@@ -63,12 +62,7 @@ class StreamNumbering:
         """Continue from the stored `NUMBERING_ROWS`, or from the clock if that is further."""
         self.epoch = EPOCH_ROW.read_one(rows.items()) or 0
         self.count = COUNT_ROW.read_one(rows.items()) or 0
-        self._restored_count = RESTORED_COUNT_ROW.read_one(rows.items()) or 0
         self._catch_up(now)
-
-    def may_repeat(self, now: Instant) -> bool:
-        """Return whether the next number follows a backup's count, and so may have been used."""
-        return _clock_count(now) < self._restored_count
 
     def advance(self, now: Instant) -> list[Effect]:
         """Set `epoch` and `count` for a new letter, and return the rows to store with it."""
@@ -76,10 +70,6 @@ class StreamNumbering:
         if not self.epoch:
             self.epoch = self._rng.randrange(1, DISK_EPOCH_LIMIT)
             rows.append(Persist(EPOCH_ROW.prefix, str(self.epoch).encode()))
-        if self._restored_count and not self.may_repeat(now):
-            self._restored_count = 0
-            self._catch_up(now)
-            rows.append(Persist(RESTORED_COUNT_ROW.prefix, None))
         if self._steady.ahead_ns != self._ahead_ns and not self._steady.unconfirmed_ns:
             self._catch_up(now)  # The node started with a wrong date, which has been corrected.
         self.count += 1

@@ -209,8 +209,7 @@ class LetterOutbox:
         """Persist a new outgoing letter and start sending it.
 
         A letter that cannot be accepted fails immediately with a `LetterSettled` whose code is
-        "letter-too-large", "duplicate-id", "stream-unsafe", "letters-full", "urgent-too-large" or
-        "urgent-full".
+        "letter-too-large", "duplicate-id", "letters-full", "urgent-too-large" or "urgent-full".
         """
         refusal = self._rejection(event, now)
         if refusal:
@@ -238,9 +237,6 @@ class LetterOutbox:
             return "letter-too-large"
         if event.letter in self._sending:
             return "duplicate-id"
-        may_repeat = event.stream and self._numbering.may_repeat(now)
-        if may_repeat and self._cluster.directory.is_too_old(event.destination):
-            return "stream-unsafe"
         if event.is_urgent and not self._has_urgent_room(event.destination, now):
             return "urgent-full"
         has_room = self._quotas.can_send(event.destination, event.port, len(event.body))

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from meshd.network.letters.mailbox import EARLY_ROW, MAIL_ROW, StoredLetter
-from meshd.network.letters.numbering import COUNT_ROW, EPOCH_ROW, RESTORED_COUNT_ROW
+from meshd.network.letters.numbering import EPOCH_ROW
 from protocols.errors import UNREADABLE
 
 
@@ -20,8 +20,6 @@ def after_restore(rows: Mapping[str, bytes]) -> tuple[dict[str, bytes | None], l
     changes: dict[str, bytes | None] = {}
     if EPOCH_ROW.prefix in rows:
         changes[EPOCH_ROW.prefix] = None
-    if COUNT_ROW.prefix in rows:
-        changes[RESTORED_COUNT_ROW.prefix] = rows[COUNT_ROW.prefix]
     letters: list[StoredLetter] = []
     for prefix in (MAIL_ROW.prefix, EARLY_ROW.prefix):
         for key in sorted(key for key in rows if key.startswith(prefix)):

@@ -53,11 +53,6 @@ def secrets_of(spec: JobSpec | None) -> dict[str, str]:
     return {name: env[name] for name in secret_names(spec) if env.get(name)}
 
 
-def long_secrets(spec: JobSpec | None) -> list[str]:
-    """Return the names of the secrets that are too long for a node of release 0.10.0 to decode."""
-    return [name for name, value in secrets_of(spec).items() if len(value) > TEXT_MAX]
-
-
 def plain_variables(spec: JobSpec | None) -> dict[str, str]:
     """Return the variables of a version that are not secret."""
     hidden = {SECRETS_VARIABLE, *secret_names(spec)}

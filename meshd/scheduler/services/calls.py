@@ -5,8 +5,6 @@ It checks who has sent each message, and passes calls to `server` and replies to
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from meshd.core import (
     BlobLoaded,
     Effect,
@@ -160,7 +158,6 @@ class ServiceCalls(DeadlineReporter):
         return self.server.on_change(group, now)
 
     def _send(self, node: NodeId, message: ServiceMessage, now: Instant) -> list[Effect]:
-        message = replace(message, is_extended=True)
         if node == self._me:
             return self._on_message(node, message, now)
         payload = SERVICE_CALLS.encode(message)

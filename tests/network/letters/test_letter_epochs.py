@@ -7,14 +7,11 @@ import pytest
 import protocols
 from meshd.client.receipts import await_receipt
 from meshd.core import LetterTaken, Persist
-from meshd.core.roster import Member
 from meshd.network.letters.mailbox import EPOCHS_MAX, EPOCHS_ROW
 from meshd.network.letters.restored import after_restore
 from protocols.errors import MeshError
-from protocols.features import OLDEST_PEER
 from protocols.letter import STREAM_PASSED, Receipt
-from protocols.record import Presence
-from protocols.types import HOUR, SECOND, Instant, PacketId
+from protocols.types import HOUR, Instant, PacketId
 from tests.network.letters.letter_node import T0, A, B, LetterNode, letter_of
 
 
@@ -118,21 +115,6 @@ def test_a_client_is_told_that_a_stream_is_past_its_letter() -> None:
     with pytest.raises(MeshError) as raised:
         await_receipt(None, answer, "b", "inbox", pytest.fail)
     assert raised.value.code == STREAM_PASSED
-
-
-@pytest.mark.parametrize(("feature", "code"), [("v8", "stream-unsafe"), (OLDEST_PEER, "ok")])
-def test_numbers_that_may_have_been_used_go_to_no_earlier_release(feature: str, code: str) -> None:
-    a = LetterNode(A)
-    b = LetterNode(B)
-    a.restart(T0 + HOUR)
-    deliver(a, b, "x")
-    restore(a, a.rows)
-    router = a.machine.outbox._router
-    router.cluster.directory.update(Member(B, Presence(B, "", (), features=(feature,)), 0))
-    router.round_trip = lambda *_: None
-    a.machine.outbox._is_thin = lambda *_: False
-    assert deliver(a, b, "y") == code
-    assert deliver(a, b, "z", T0 + HOUR + SECOND) == "ok"
 
 
 def test_numbers_follow_a_clock_that_was_behind_and_has_been_corrected() -> None:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.conditions import NodeCondition
 from meshd.core.residents import RemoveResident, StartResident, StopResident
-from meshd.node.requests import resident_nodes, residents
+from meshd.node.requests import residents
 from meshd.scheduler.residents import origin
 from meshd.scheduler.residents.member import ResidentMember
 from protocols.jobspec import JobSpec, PlacementSpec, ResidentSpec, ShardSpec
@@ -45,13 +45,6 @@ async def resident_on_a_full_disk(mesh):
 @row("no-candidates", "must be upgraded; until then, leave it out")
 async def resident_on_a_node_that_is_too_old(mesh):
     mesh.patch(Cluster, "obstacle", lambda *_: NodeCondition.TOO_OLD)
-    return await start(mesh)
-
-
-@row("no-candidates", "needs meshd 0.11.0 or later on a")
-async def long_secret_for_a_node_of_the_last_release(mesh):
-    mesh.patch(resident_nodes, "long_secrets", lambda _spec: ["KEY"])
-    mesh.patch(resident_nodes, "V11", "v12")
     return await start(mesh)
 
 

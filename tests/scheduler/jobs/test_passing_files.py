@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 import protocols
 from meshd.core import BlobStored, Persist
-from meshd.core.files import FILES_DISCARDED_NOTE
 from meshd.scheduler.jobs.coordinator import offers as offering
 from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.coordinator.setback_table import PASSING_FAILURES_MAX
@@ -23,7 +22,6 @@ from protocols.job import (
     Decline,
     Input,
     InputsReady,
-    LogOutput,
     PassedFiles,
     ResultStored,
     Traffic,
@@ -131,23 +129,13 @@ def test_a_run_fails_if_an_earlier_leader_has_accepted_its_input_without_the_fil
     assert (harness.row(1).failures, harness.row(1).code) == (1, "upstream-missing")
 
 
-def test_a_run_fails_if_its_worker_says_that_it_has_left_the_files_out():
-    harness = CoordinatorHarness()
-    harness.submit(shards=CHAIN)
-    finish(harness, 0)
-    row = harness.row(1)
-    note = LogOutput(J, 1, row.epoch, f"{FILES_DISCARDED_NOTE}they cannot be unpacked]\n")
-    harness.coordinator.on_message(row.holder, note, T0)
-    assert (harness.row(1).failures, harness.row(1).code) == (1, "upstream-missing")
-
-
-def fail_to_fetch_files(harness, code):
+def fail_to_fetch_files(harness, code, report):
     """Have the second shard of a chain fail nine times, and return the offers that follow."""
     job = harness.coordinator.store.jobs[J]
     for number in (0, 1, 1, 1) * 3:
         if harness.row(number).holder is None:
             harness.coordinator._grants.grant(job, number, B, T0, Lot(SECOND))
-        failure = {"code": code, "message": f"blob {FILES}", "output": None} if number else {}
+        failure = {"code": code, "output": None, **report} if number else {}
         again, _ = finish(harness, number, **failure)
     return [offer for _, offer in again or offers(harness.coordinator.wake(T0 + 2 * SECOND))]
 
@@ -155,14 +143,19 @@ def fail_to_fetch_files(harness, code):
 def test_files_that_time_out_are_made_again_and_never_left_out():
     harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, retries=0)
-    assert [offer.shard for offer in fail_to_fetch_files(harness, "fetch-timeout")] == [0]
+    assert [
+        offer.shard for offer in fail_to_fetch_files(harness, "fetch-timeout", {"blob": FILES})
+    ] == [0]
     assert harness.row(1).failures == 0
 
 
-def test_a_shard_whose_files_stay_missing_fails_after_they_were_made_again_twice():
+@pytest.mark.parametrize(
+    "report", [{"blob": FILES}, {"message": f"blob {FILES}"}], ids=["field", "text"]
+)
+def test_a_shard_whose_files_stay_missing_fails_after_they_were_made_again_twice(report):
     harness = CoordinatorHarness()
     harness.submit(shards=CHAIN)
-    assert not fail_to_fetch_files(harness, "blob-missing")
+    assert not fail_to_fetch_files(harness, "blob-missing", report)
     view = harness.coordinator.find(J)
     assert (view.row.status, view.row.code, view.rows[0].epoch) == ("failed", "upstream-missing", 3)
 

@@ -293,4 +293,6 @@ def test_passed_files_come_from_the_node_of_their_input_and_are_released() -> No
 
 def test_a_shard_fails_without_its_passed_files() -> None:
     effects = fed_runner().on_blob_failed(OUT, "blob-missing", T0)
-    assert sent(effects, Finished) == [Finished(J, 0, 1, "blob-missing", f"blob {OUT}", None, 0, 0)]
+    assert sent(effects, Finished) == [
+        Finished(J, 0, 1, "blob-missing", f"blob {OUT}", None, 0, 0, blob=OUT)
+    ]

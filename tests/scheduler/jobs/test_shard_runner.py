@@ -222,7 +222,7 @@ def test_a_shard_without_its_blob_fails_and_releases_only_the_blobs_it_has() -> 
     runner.on_blob_stored(MODEL, T0)
     failed = runner.on_blob_failed(INPUT, "fetch-timeout", T0)
     assert messages(failed) == [
-        (LEADER, Finished(J, 0, 1, "fetch-timeout", f"blob {INPUT}", None, 0, 0))
+        (LEADER, Finished(J, 0, 1, "fetch-timeout", f"blob {INPUT}", None, 0, 0, blob=INPUT))
     ]
     released = runner.on_release(LEADER, Release(J, 0, 1, "fetch-timeout"), T0)
     assert released == [] and not runner.holds.owners

@@ -112,10 +112,6 @@ class ControllerGroup:
         self.deployment = deployment
         self._begin_term()
 
-    def is_dismissing(self, node: NodeId) -> bool:
-        """Return whether a node is no member any more, but may not have heard so yet."""
-        return node in self._peers and node not in self.term.members
-
     def inform(self, nodes: Iterable[NodeId]) -> None:
         """Retransmit the tombstone to further nodes too, as far as there is room for peers."""
         for node in nodes:

@@ -25,8 +25,12 @@ announced its shutdown.
 class ApiError(msgspec.Struct):
     """The body of an error response."""
 
-    error: dict[Literal["code", "message"], str]
-    """A stable `code` for programs, and a `message` for people."""
+    error: dict[Literal["code", "message", "detail"], str]
+    """A stable `code` for programs, and a `message` for people.
+
+    Some errors have a `detail`. It is the sequence number in force for "stale-record" and
+    "stale-revocations", and the peer's error code for a link that the peer has refused.
+    """
 
 
 ProjectName: TypeAlias = Annotated[str, Meta(max_length=128)]

@@ -150,8 +150,6 @@ class ServiceSummary(msgspec.Struct):
     """Number of the latest ids that it is sure to remember; null if `ids` is."""
     oldest_id_age_s: float | None = None
     """Age of the oldest remembered id; null if there is none, or if that is unknown."""
-    limitation: str = ""
-    """Limits that a leader of release 0.10.0 has while it does not know a guardian; else empty."""
     project: str = ""
     """Name of the project whose table has last described it at this daemon; empty if none has."""
     guardians_wanted: int = 1

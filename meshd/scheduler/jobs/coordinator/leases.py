@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from meshd.cluster.blob_traffic import total_traffic
 from meshd.core import Effect, ReportJob
-from meshd.core.files import FILES_DISCARDED_NOTE, UPSTREAM_MISSING
+from meshd.core.files import UPSTREAM_MISSING
 from meshd.core.storage import DAMAGED
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator import offers, verification
@@ -139,7 +139,9 @@ class Leases:
         number = finished.shard
         row = job.shards[finished.shard]
         if row.phase is Phase.FINISHED and finished.code == DAMAGED:  # Its output is lost.
-            return self.setbacks.on_failed(job, number, finished.code, finished.message, now)
+            return self.setbacks.on_failed(
+                job, number, finished.code, finished.message, now, blob=finished.blob
+            )
         if row.phase is Phase.FINISHED:  # A retransmitted report acts as a lease renewal.
             return self.deliveries.announce_result(job, number, now)
         if row.phase not in (Phase.OFFERED, Phase.HELD):
@@ -152,10 +154,11 @@ class Leases:
             job.put(number, row)
         if finished.code != "ok" or finished.output is None:
             return self.setbacks.on_failed(
-                job, number, finished.code, finished.message, now, finished.wall_ns
+                job, number, finished.code, finished.message, now, finished.wall_ns, finished.blob
             )
         if not row.reused and offers.has_unconfirmed_files(job, number):
-            return self._fail_without_files(job, number, now)
+            message = "it ran without the files of earlier stages"  # Release 0.10.0 stored those.
+            return self.setbacks.on_failed(job, number, UPSTREAM_MISSING, message, now)
         if row.reused and not _is_recalled_output(row, finished):
             return self.grants.reclaim(job, number, "hash-mismatch", now)
         row = row.to(
@@ -224,16 +227,7 @@ class Leases:
     def _on_log(self, job: ActiveJob, source: NodeId, log: LogOutput, now: Instant) -> list[Effect]:
         row = job.shards[log.shard]
         job.log.add(now, log.shard, source, log.text, log.stdout_offset, row.failures)
-        said = ReportJob(job.name, "said", log.shard, source)
-        is_leased = log.epoch == row.epoch and row.phase not in IDLE
-        if is_leased and job.spec_of(log.shard).takes and FILES_DISCARDED_NOTE in log.text:
-            return [said, *self._fail_without_files(job, log.shard, now)]
-        return [said]
-
-    def _fail_without_files(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
-        """Fail a run from which a worker or an earlier leader of 0.10.0 has withheld files."""
-        message = "it ran without the files of earlier stages"
-        return self.setbacks.on_failed(job, number, UPSTREAM_MISSING, message, now)
+        return [ReportJob(job.name, "said", log.shard, source)]
 
     def _add_copy(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
         """Schedule a tie-breaking copy of a shard if all copies have finished without agreeing.

@@ -17,6 +17,7 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.power.supply import Usage
+from protocols.fixed_texts import faulty_blob
 from protocols.job import CheckpointSaved, Finished, Leased, LogOutput, Renew
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.types import MILLISECOND, Cid, Instant, NodeId
@@ -125,6 +126,7 @@ class ShardReports:
             traffic=receipts.take_traffic([cid for cid, _ in shard.blobs]),
             turn=event.turn or None,
             turn_fault=event.turn_fault or None,
+            blob=faulty_blob(event.message) if event.message else None,
         )
         # Delay the report only if no shard needs this output.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2

@@ -464,7 +464,8 @@ class ShardRunner:
         for shard in list(self.held.values()):
             made = shard.finished
             if made is not None and cid in (made.output, *(made.out_files or ())):
-                lost = Finished(*shard.lease, DAMAGED, describe_faulty_blob(cid), None, 0, 0)
+                message = describe_faulty_blob(cid)
+                lost = Finished(*shard.lease, DAMAGED, message, None, 0, 0, blob=cid)
                 effects += [
                     *self._reports.flush(now),
                     self._messenger.send(shard.scheduler, lost, now),

@@ -118,4 +118,4 @@ def removal_call(service: JobId, holders: tuple[NodeId, ...] = ()) -> ServiceCal
     Its number is a hash of the identity, so that a reply to any copy counts, even after a restart.
     """
     number = int.from_bytes(blake2b(service.encode(), digest_size=7).digest(), "big")
-    return ServiceCall(number, "discard", service, is_extended=True, holders=holders)
+    return ServiceCall(number, "discard", service, holders=holders)
