@@ -1,4 +1,8 @@
-"""A library whose private modules we import has an upper bound, and one module imports them."""
+"""A library whose private modules we import has an upper bound, and one module imports them.
+
+Not every internal module has an underscore. A library without an upper bound is therefore imported
+only as a whole, or through the modules in `DOCUMENTED`.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +22,48 @@ CANNOT_BE_BOUNDED = {
     "_typeshed": "It exists only in type checkers.",
 }
 """The private packages that no requirement of ours installs, each with the reason."""
+
+DOCUMENTED = {
+    "cryptography": """
+        exceptions hazmat.primitives.asymmetric hazmat.primitives.asymmetric.ed25519
+        hazmat.primitives.asymmetric.x25519 hazmat.primitives.ciphers.aead hazmat.primitives.hashes
+        hazmat.primitives.kdf.hkdf hazmat.primitives.serialization
+    """,
+    "defusedxml": "sax",
+    "google": "protobuf.message",
+    "jinja2": "ext parser sandbox",
+    "joblib": "parallel",
+    "matplotlib": "collections colors figure font_manager patches ticker",
+    "msgspec": "structs",
+    "numpy": "polynomial typing",
+    "onnxruntime": "capi",  # Its manual's examples import the exceptions from there.
+    "packaging": "markers requirements specifiers tags utils",
+    "prometheus_client": "core registry",
+    "rich": "console text",
+    "scipy": "integrate optimize sparse sparse.csgraph spatial special",
+    "sgp4": "api",
+    "sklearn": "datasets model_selection neural_network",
+    "skyfield": "api framelib sgp4lib",
+    "starlette": "applications background exceptions middleware requests responses routing types",
+    "wasmtime": "component",
+}
+"""The modules that a library's own manual offers. Look a module up there before you add it."""
+
+
+def internal_modules(tree: ast.Module) -> set[str]:
+    """Return the inner modules of other libraries that some code imports, except `DOCUMENTED`."""
+    modules = set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            modules.update(alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            modules.add(node.module)
+    return {
+        f"{library}.{inner}"
+        for library, _, inner in (module.partition(".") for module in modules)
+        if library not in PACKAGES and library not in sys.stdlib_module_names
+        if inner and inner not in DOCUMENTED.get(library, "").split()
+    }
 
 
 def libraries_imported_privately(tree: ast.Module) -> set[str]:
@@ -48,7 +94,7 @@ def test_one_module_imports_the_private_names_of_each_library() -> None:
     assert {name: files for name, files in private_importers().items() if len(files) > 1} == {}
 
 
-def test_a_library_whose_private_names_we_import_has_an_upper_bound() -> None:
+def test_a_library_whose_internals_we_import_has_an_upper_bound() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = [lines for name, lines in project["optional-dependencies"].items() if name != "dev"]
     bounded = {
@@ -58,9 +104,14 @@ def test_a_library_whose_private_names_we_import_has_an_upper_bound() -> None:
         if any(each.operator in ("<", "<=", "==", "~=") for each in requirement.specifier)
     }
     distributions = packages_distributions()
+    importers = {
+        module.partition(".")[0]: [name_of(path)]
+        for path in SOURCES
+        for module in internal_modules(tree_of(path))
+    }
     unbounded = {
         library: files
-        for library, files in private_importers().items()
+        for library, files in (importers | private_importers()).items()
         if bounded.isdisjoint(map(canonicalize_name, distributions.get(library, [library])))
     }
     assert set(unbounded) == set(CANNOT_BE_BOUNDED), unbounded
@@ -78,3 +129,8 @@ def test_a_library_whose_private_names_we_import_has_an_upper_bound() -> None:
 )
 def test_private_imports_are_recognised(source: str, libraries: set[str]) -> None:
     assert libraries_imported_privately(ast.parse(source)) == libraries
+
+
+def test_an_internal_module_is_recognised_without_an_underscore() -> None:
+    source = "from hypercorn.utils import wrap_app\nimport hypercorn, numpy.typing, os.path"
+    assert internal_modules(ast.parse(source)) == {"hypercorn.utils"}

@@ -273,18 +273,19 @@ async def serve_listener(
 ) -> None:
     """Run hypercorn on a listening socket, without logging and without a Server header.
 
-    Connections are accepted here, because hypercorn reports a half-close as a disconnect too.
+    Connections are accepted here, because hypercorn reports a half-close as a disconnect too. That
+    needs its internals, so check this function before you raise its bound in `pyproject.toml`.
     """
+    from hypercorn.app_wrappers import ASGIWrapper
     from hypercorn.config import Config
     from hypercorn.trio.tcp_server import TCPServer
     from hypercorn.trio.worker_context import WorkerContext
     from hypercorn.typing import ConnectionState
-    from hypercorn.utils import wrap_app
 
     config = Config()
     config.errorlog = config.accesslog = None
     config.include_server_header = False
-    wrapped = wrap_app(cast("ASGIFramework", app), 0, "asgi")
+    wrapped = ASGIWrapper(cast("ASGIFramework", app))
     context = WorkerContext(max_requests=None)
 
     async def serve(stream: trio.SocketStream) -> None:
