@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from meshd.base.intake.columns import UnreadColumns, unit_beside
+from meshd.base.intake.columns import UNNAMED, UnreadColumns, unit_beside
 from meshd.base.intake.no_readings import SkippedRows, doubtful_values, invalid_value, is_missing
 from meshd.base.intake.tables import TableRow, read_table
 from meshd.base.names import fold
@@ -232,7 +232,8 @@ def _entries_in(
     return [
         (sender, row.headings[name], cell, f"the rate to {row.headings[name]}")
         for name, cell in cells.items()
-        if name not in (rate, "") and cell and not (is_missing(cell) and fold(name) == fold(sender))
+        if name != rate and not UNNAMED.fullmatch(name)
+        if cell and not (is_missing(cell) and fold(name) == fold(sender))
     ], unit
 
 

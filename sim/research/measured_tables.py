@@ -19,7 +19,13 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.base.intake.columns import is_unit_column, unit_beside, used_unit_columns
+from meshd.base.intake.columns import (
+    UNNAMED,
+    is_unit_column,
+    unit_beside,
+    used_unit_columns,
+    without_index,
+)
 from meshd.base.intake.dates import with_iso_dates
 from meshd.base.intake.no_readings import NoReading, SkippedRows, is_missing, is_sentinel
 from meshd.base.intake.tables import TableRow
@@ -124,7 +130,8 @@ def table_probes(text: str, columns: str | None, notes: Notes) -> tuple[str, lis
         return DISH, _dish_probes(_timed(table.rows, _DISH_TIME, _dish_row, notes), notes)
     if has(_WETLINKS_TIME + IN_ZONE, _WETLINKS_RTT):
         return "WetLinks", _known(_timed(table.rows, _WETLINKS_TIME, _wetlinks_row, notes), notes)
-    is_lens = not columns and set(table.header) - {"UPLINK", "DOWNLINK"} in _LENS
+    named = {name for name in table.header if not UNNAMED.fullmatch(name)}
+    is_lens = not columns and named - {"UPLINK", "DOWNLINK"} in _LENS
     probes = _any_table(table, columns, notes, is_lens=is_lens)
     if "UPLINK" not in table.header and not any(probe.loss for probe in probes):
         notes["this format lists no lost packets" if is_lens else "no row is a lost packet"] += 1
@@ -514,7 +521,8 @@ def _note_columns(
     parts = [time.fraction] if columns.is_relative else list(time.names)
     with_units = [time.time] * columns.is_relative + [columns.rtt] * (not columns.unit)
     parts += [each for name in with_units for each in used_unit_columns(sample, name, IN_MS.has)]
-    unused = [name for name in table.header if name not in (*roles.values(), *parts, *labels)]
+    read = (*roles.values(), *parts, *labels)
+    unused = [name for name in without_index(table.header) if name not in read]
     notes[f"{used}; not used: {_listed(unused)}" if unused else used] += 1
     if columns.is_relative:
         notes[f"the times have no date, so they count from {EPOCH}, and slots are arbitrary"] += 1

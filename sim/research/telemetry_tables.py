@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meshd.base.intake.columns import is_unit_column, unit_beside, used_unit_columns
+from meshd.base.intake.columns import is_unit_column, unit_beside, used_unit_columns, without_index
 from meshd.base.intake.dates import with_iso_dates
 from meshd.base.intake.no_readings import (
     NoReading,
@@ -156,7 +156,8 @@ def _describe_columns(rows: list[TableRow], chosen: list[_Column], time: TimeCol
             names += used_unit_columns(rows, column.name, is_unit)
     listed = (" and ".join(filter(None, names)) for names in parts)
     used = ", ".join(f"{role} in {names}" for role, names in zip(_ROLES, listed, strict=True))
-    unused = [name for name in rows[0].cells if name and not any(name in each for each in parts)]
+    named = filter(None, without_index(rows[0].cells))
+    unused = [name for name in named if not any(name in each for each in parts)]
     return (f"{used}; not used: {', '.join(unused)}" if unused else used).lower()
 
 

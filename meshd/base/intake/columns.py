@@ -8,11 +8,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
+from itertools import dropwhile
 
 from meshd.base.intake.tables import TableRow
 
-UNNAMED = re.compile(r"(UNNAMED_\d+)?")
-"""Pattern for the name of a column without a heading, which pandas calls `Unnamed: 3`."""
+UNNAMED = re.compile(r"(UNNAMED_\d+(_\d+)?)?")
+"""Pattern for the name of a column without a heading, which pandas calls `Unnamed: 3`.
+
+If that name is taken, it writes `Unnamed: 3.1`.
+"""
 
 _HARMLESS = re.compile(
     r"INDEX|ROW|NO|NUMBER|ID|(REMARK|NOTE|COMMENT)S?|DESCRIPTION|COUNTRY|OPERATOR|OWNER|URL"
@@ -82,6 +86,11 @@ def _words(name: str) -> list[str]:
 def is_harmless(name: str, position: int) -> bool:
     """Return whether a column holds remarks or the like, or is the index that pandas saves."""
     return bool(_HARMLESS.fullmatch(name) or (position < 2 and UNNAMED.fullmatch(name)))
+
+
+def without_index(header: Iterable[str]) -> list[str]:
+    """Return the names of a table's columns, except the unnamed ones that pandas puts first."""
+    return list(dropwhile(UNNAMED.fullmatch, header))
 
 
 class UnreadColumns:

@@ -121,7 +121,7 @@ def parse_omm_csv(text: str, rules: int = SKY_RULES) -> Catalog:
     column = next((n for row in first for n in row.header if re.fullmatch(ZONE_COLUMN, n)), "")
 
     def fields_of(cells: dict[str, str]) -> dict[str, str]:
-        own = cells.get(column) or ("" if cells.get("TIME_SYSTEM") else zone)
+        own = (column and cells.get(column)) or ("" if cells.get("TIME_SYSTEM") else zone)
         return cells | {_ZONE_KEY: own} if own and not is_utc(own) else cells
 
     rows = chain(first, rows)
