@@ -1,7 +1,7 @@
 """Finds where the user gets packages from, so that uv uses the same indexes as their pip.
 
-uv reads its own settings, but not pip's. pip's index is used unless uv has one of its own, and
-the folders of wheels (`find-links`) of both are used.
+uv gets its own settings on origins, but does not read pip's. pip's index is used unless uv has
+one of its own, and the folders of wheels (`find-links`) of both are used.
 """
 
 from __future__ import annotations
@@ -9,29 +9,31 @@ from __future__ import annotations
 import configparser
 import sys
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from meshd.base.intake.documents import (
-    parse_toml,
-)
-from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.dependencies.origins import Origins
+from meshd.host.dependencies.uv_settings import (
+    config_folder,
+    is_on,
+    key_of,
+    origin_table,
+    origin_variables,
+    settings_files,
+)
 from protocols.errors import InputError
 
 _UV_INDEX_KEYS = ("index", "default-index", "index-url", "extra-index-url", "no-index")
 """The settings of uv, any of which takes precedence over all of pip's indexes."""
-
-_TRUE = ("1", "true", "yes", "on", "y", "t")
-"""The values with which pip turns a switch on."""
 
 
 class IndexSettings(NamedTuple):
     """The additions to a command of uv, and a description of the sources for a cache key."""
 
     arguments: list[str]
+    table: dict[str, Any]
+    """The contents of the only file of settings that uv may read."""
     environment: dict[str, str]
     """The whole environment. URLs go here, where other users cannot read their passwords."""
     fingerprint: str
@@ -49,16 +51,19 @@ def index_settings(environ: Mapping[str, str], origins: Origins) -> IndexSetting
             cannot be given an index of the project.
     """
     pip = _pip_settings(environ)
-    tables = list(_uv_tables(environ, origins.folder))
+    files = settings_files(environ, origins.folder)
+    table = origin_table(files)
+    tables = [table, table.get("pip", {})]
+    environ = origin_variables(environ)
     own = {name: value for name, value in environ.items() if name.startswith("UV_")}
-    keys = {key for table in tables for key in table if key != "index"}
+    keys = {key for each in tables for key in each if key != "index"}
     if any(map(_general_indexes, tables)):
         keys.add("index")
-    keys.update(_key_of(name) for name, value in own.items() if value)
+    keys.update(key_of(name) for name, value in own.items() if value)
     added = {}
-    is_offline = environ.get("UV_NO_INDEX", "").lower() in _TRUE
+    is_offline = is_on(environ.get("UV_NO_INDEX", ""))
     if keys.isdisjoint(_UV_INDEX_KEYS):
-        is_offline = pip.get("no-index", "").lower() in _TRUE
+        is_offline = is_on(pip.get("no-index", ""))
         added["UV_INDEX_URL"] = pip.get("index-url", "")
         added["UV_EXTRA_INDEX_URL"] = " ".join(_existing(pip.get("extra-index-url", "")))
         if added["UV_EXTRA_INDEX_URL"] and "index-strategy" not in keys and not origins.unread:
@@ -72,17 +77,18 @@ def index_settings(environ: Mapping[str, str], origins: Origins) -> IndexSetting
     if any(links):
         environment["UV_FIND_LINKS"] = ",".join(filter(None, links))
     environment = _with_indexes(environment, origins.unread)
-    links += (str(link) for table in tables for link in _listed(table.get("find-links")))
+    links += (str(link) for each in tables for link in _listed(each.get("find-links")))
     origins.reconcile([*_index_urls(environment, tables), *links])
-    is_unpinned = any(table.get("no-sources") for table in tables)
-    if is_unpinned or environ.get("UV_NO_SOURCES", "").lower() in _TRUE:
+    is_unpinned = any(each.get("no-sources") for each in tables)
+    if is_unpinned or is_on(environ.get("UV_NO_SOURCES", "")):
         origins.sources.clear()
     paths = [*(_local_path(link) for link in links if link), *map(Path, origins.wheels())]
-    stamps = [_file_stamps(path) for path in paths]
+    stamps = [_file_stamps(path) for path in (*paths, *files)]
     fingerprint = repr((sorted(own.items()), added, is_offline, tables, links, stamps, origins))
     wheels = [Path(file).name for each in stamps for file, _, _ in each if file.endswith(".whl")]
-    arguments = ["--project", str(origins.folder), *["--no-index"] * is_offline]
-    return IndexSettings(arguments, environment, fingerprint, wheels, origins)
+    return IndexSettings(
+        ["--no-index"] * is_offline, table, environment, fingerprint, wheels, origins
+    )
 
 
 def _with_indexes(environ: Mapping[str, str], indexes: list[dict[str, Any]]) -> dict[str, str]:
@@ -133,11 +139,6 @@ def _file_stamps(path: Path) -> list[tuple[str, int, int]]:
         return []
 
 
-def _key_of(variable: str) -> str:
-    """Return the key of the setting that a variable such as PIP_INDEX_URL gives."""
-    return variable.partition("_")[2].lower().replace("_", "-")
-
-
 def _local_path(link: str) -> Path:
     return Path(unquote(link.removeprefix("file://")) if "://" in link else link).expanduser()
 
@@ -151,10 +152,6 @@ def _existing(links: str) -> Iterator[str]:
             yield _local_path(link).absolute().as_uri()
 
 
-def _config_folder(environ: Mapping[str, str]) -> Path:
-    return Path(environ.get("XDG_CONFIG_HOME") or f"{environ.get('HOME', '')}/.config")
-
-
 def _pip_settings(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the settings of `pip install`, read in the order that pip documents."""
     home = Path(environ.get("HOME", "/"))
@@ -162,7 +159,7 @@ def _pip_settings(environ: Mapping[str, str]) -> dict[str, str]:
     users = [
         home / ".pip",
         home / "Library/Application Support/pip",
-        _config_folder(environ) / "pip",
+        config_folder(environ) / "pip",
     ]
     folders = ["/etc/xdg/pip", "/etc", *([] if Path(named).is_file() else users), sys.prefix]
     parser = configparser.RawConfigParser(strict=False)
@@ -177,24 +174,4 @@ def _pip_settings(environ: Mapping[str, str]) -> dict[str, str]:
         key.replace("_", "-"): text for name in sections for key, text in parser.items(name)
     }
     variables = (name for name in environ if name.startswith("PIP_") and environ[name])
-    return settings | {_key_of(name): environ[name] for name in variables}
-
-
-def _uv_tables(environ: Mapping[str, str], folder: Path) -> Iterator[dict[str, Any]]:
-    """Yield the tables of settings in the files that uv may read."""
-    projects = [each / name for each in (folder, *folder.parents) for name in _PROJECT_FILES]
-    files = [*projects, _config_folder(environ) / "uv" / "uv.toml", Path("/etc/uv/uv.toml")]
-    if environ.get("UV_NO_CONFIG", "").lower() in _TRUE:
-        files = []
-    if environ.get("UV_CONFIG_FILE"):
-        files = [Path(environ["UV_CONFIG_FILE"])]
-    for file in files:
-        with suppress(InputError, ValueError, AttributeError, TypeError):  # uv reports faults.
-            table = parse_toml(read_user_settings(file)).data
-            if file.name == "pyproject.toml":
-                table = table.get("tool", {}).get("uv", {})
-            yield table | table.get("pip", {})
-
-
-_PROJECT_FILES = ("uv.toml", "pyproject.toml")
-"""The names of the files in the working directory, and above it, in which uv looks for settings."""
+    return settings | {key_of(name): environ[name] for name in variables}

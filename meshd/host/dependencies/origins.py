@@ -91,7 +91,7 @@ class Origins:
             table = document.get("tool", {}).get("uv", {})
             if folder == nearest or "workspace" in table:
                 # uv reads only the settings at the root, where a uv.toml replaces the table.
-                is_root = "workspace" in table or not any(map(_is_workspace, folder.parents))
+                is_root = "workspace" in table or not any(map(is_workspace, folder.parents))
                 self._add_table(table, file, is_read=is_root and not (folder / "uv.toml").exists())
                 self._add_dependencies(document, file)
                 self._add_locks(folder)
@@ -115,8 +115,8 @@ class Origins:
         indexes += [{"url": table["index-url"], "default": True}] if "index-url" in table else []
         self.is_declared |= bool(indexes or table.keys() & {"sources", "find-links"})
         if not is_read:
-            self.links += [_absolute(link, file.parent) for link in table.get("find-links", ())]
-        for index in (each | {"url": _absolute(each["url"], file.parent)} for each in indexes):
+            self.links += [absolute_url(link, file.parent) for link in table.get("find-links", ())]
+        for index in (each | {"url": absolute_url(each["url"], file.parent)} for each in indexes):
             if "name" in index:
                 self.named.setdefault(index["name"], index | {"explicit": True, "default": False})
             if not is_read and not index.get("explicit"):
@@ -152,7 +152,7 @@ class Origins:
 
     def _add_options(self, lines: Iterable[str], folder: Path) -> None:
         for match in filter(None, map(INDEX_OPTION.match, lines)):
-            url = _absolute(os.path.expandvars(match[2] or ""), folder)
+            url = absolute_url(os.path.expandvars(match[2] or ""), folder)
             if match[1] is None:
                 self.is_offline = True
             elif match[1] in ("-f", "--find-links"):
@@ -170,7 +170,7 @@ class Origins:
                 self._add_source(each["name"], [{kind: place[kind]}], file)
         for name, url in urls:
             if url and _address(url) != _PYPI:
-                self.locked.setdefault(normalised(name), _absolute(url, folder))
+                self.locked.setdefault(normalised(name), absolute_url(url, folder))
 
     def reconcile(self, configured: Iterable[str]) -> None:
         """Pin each locked package whose index is none of the URLs that uv is given.
@@ -291,7 +291,8 @@ def _address(url: str) -> str:
     return re.sub(r"^(\w[\w.-]*=)?\w+://([^/]*@)?", "", url).rstrip("/")
 
 
-def _absolute(url: str, folder: Path) -> str:
+def absolute_url(url: str, folder: Path) -> str:
+    """Return a URL unchanged, and a path that is relative to `folder` as a URL."""
     return url if "://" in url else Path(os.path.normpath(folder / url)).as_uri()
 
 
@@ -300,7 +301,8 @@ def _is_project(folder: Path) -> bool:
     return "project" in document or not {"uv", "poetry"}.isdisjoint(document.get("tool", ()))
 
 
-def _is_workspace(folder: Path) -> bool:
+def is_workspace(folder: Path) -> bool:
+    """Return whether a folder is the root of a workspace of uv."""
     return "workspace" in _read_toml(folder / "pyproject.toml").get("tool", {}).get("uv", {})
 
 

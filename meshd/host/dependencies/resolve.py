@@ -21,6 +21,7 @@ from urllib.parse import unquote
 import msgspec
 
 from meshd.base.distribution import install_command
+from meshd.base.intake.documents import format_toml
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.dependencies.index_settings import IndexSettings, index_settings
 from meshd.host.dependencies.origins import (
@@ -32,6 +33,7 @@ from meshd.host.dependencies.origins import (
     requirement_lines,
     without_credentials,
 )
+from meshd.host.dependencies.uv_settings import FILE_VARIABLES
 from meshd.host.dependencies.wheels import file_digest, pack_wheel
 from meshd.host.jobfiles.content import BlobSet, Content
 from protocols.bounds import BLOB_BYTES_MAX
@@ -162,7 +164,10 @@ def _fetch(
     folder: Path,
 ) -> list[ResolvedWheel]:
     """Have uv resolve and install the requirements in a temporary folder, and pack the result."""
+    _check_files_of_settings(settings)
+    (folder / "uv.toml").write_text(format_toml(settings.table), "utf-8")
     target = ["--python-version", python, "--python-platform", platform]
+    target += ["--config-file", str(folder / "uv.toml")]
     named = [match for match in map(NAMED.fullmatch, requirements) if match]
     versioned = {normalised(match[1]) for match in named if match[2]}
     bare = {normalised(match[1]) for match in named} - versioned
@@ -183,7 +188,7 @@ def _fetch(
     locked = re.findall(r"^([a-z0-9-]+)==", lock, re.MULTILINE)
     install += [f"--reinstall-package={name}" for name in locked if name in local]
     install += _pinning(names_in(lock.splitlines()), settings, folder, "--requirements")
-    _run_uv([*install, "--no-compile-bytecode", *target], settings, lock)
+    _run_pip([*install, *target], settings, lock)
     distributions = sorted(packages.glob("lib/*/site-packages/*.dist-info"))
     if len(distributions) > WHEELS_MAX:
         message = f"they need {len(distributions)} packages, and the limit is {WHEELS_MAX}"
@@ -215,7 +220,7 @@ def _lock(
         lock.write_text("".join(f"{name}=={version}\n" for name, version in preferred.items()))
         inputs = _pinning(pinned, settings, folder)
         try:
-            _run_uv([*command, *inputs], settings, "\n".join(requirements))
+            _run_pip([*command, *inputs], settings, "\n".join(requirements))
         except InputError as error:
             needed = sourced & set(re.findall(r"(?<= )[a-z0-9-]+", error.message))
             named = set(re.findall(r"([a-z0-9-]+)==", error.message)).intersection(preferred)
@@ -247,13 +252,33 @@ def _stored(dist_info: Path, path: Path) -> ResolvedWheel:
     return ResolvedWheel(str(path), BlobSet().add(content))
 
 
-def _run_uv(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
+def _check_files_of_settings(settings: IndexSettings) -> None:
+    """Have uv read the user's files of settings, in a command that they cannot harm.
+
+    Raises:
+        InputError: "bad-requirement" if one has a fault, which could hide an index.
+    """
+    files = {name: os.environ[name] for name in FILE_VARIABLES if name in os.environ}
+    try:
+        command = ["cache", "dir", "--project", str(settings.origins.folder)]
+        _run_uv(command, settings.environment | files)
+    except InputError as error:
+        if not error.message.startswith("Required uv version"):
+            raise
+
+
+def _run_pip(arguments: list[str], settings: IndexSettings, stdin: str) -> None:
     """Run a command of `uv pip`, which may neither build a package nor download a Python."""
-    fixed = ["--color", "never", "--only-binary", ":all:", "--no-python-downloads"]
+    fixed = ["--only-binary", ":all:", "--no-python-downloads", "--python", sys.executable]
+    _run_uv(["pip", *arguments, *fixed, *settings.arguments], settings.environment, stdin)
+
+
+def _run_uv(arguments: list[str], environment: dict[str, str], stdin: str = "") -> None:
+    """Run uv, and raise "bad-requirement" if it fails or would ignore a setting."""
     run = subprocess.run(
-        [uv_program(), "pip", *arguments, *fixed, "--python", sys.executable, *settings.arguments],
+        [uv_program(), *arguments, "--color", "never"],
         input=stdin,
-        env=settings.environment,
+        env=environment,
         capture_output=True,
         encoding="utf-8",
         errors="replace",

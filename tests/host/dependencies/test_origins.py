@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import shutil
 import sys
 import threading
 import zipfile
@@ -30,13 +31,26 @@ PIN = INDEX + 'explicit = true\n[tool.uv.sources]\nCalib = { index = "own" }\n'
 WHEEL = "private/calib/calib-1.0-py3-none-any.whl"
 WORKSPACE = '[tool.uv.workspace]\nmembers = ["ships"]\n'
 OWN = "ships/pyproject.toml"
+USERS = "config/uv/uv.toml"
+UV_INDEX = INDEX.replace("tool.uv.", "")
 
 DECLARATIONS = {
     "pin": {OWN: PROJECT + PIN},
     "index": {OWN: PROJECT + INDEX},
     "relative index": {OWN: PROJECT + PIN.replace("ROOT", "..")},
     "index beside uv.toml": {OWN: PROJECT + INDEX, "ships/uv.toml": ""},
-    "uv.toml": {"ships/uv.toml": INDEX.replace("tool.uv.", "")},
+    "uv.toml": {"ships/uv.toml": UV_INDEX},
+    "relative index in uv.toml": {"uv.toml": '[pip]\nextra-index-url = ["private"]'},
+    "uv.toml outside a workspace": {
+        OWN: PROJECT,
+        "ships/uv.toml": UV_INDEX,
+        "pyproject.toml": WORKSPACE + 'exclude = ["ships"]',
+    },
+    "index of the user": {OWN: PROJECT + "[tool.uv]\noffline = true", USERS: UV_INDEX},
+    "index that hides the user's": {
+        OWN: PROJECT + INDEX,
+        USERS: UV_INDEX.replace("private", "public"),
+    },
     "pin of the workspace": {OWN: PROJECT, "pyproject.toml": WORKSPACE + PIN},
     "index of a member": {OWN: PROJECT + INDEX, "pyproject.toml": WORKSPACE},
     "wheel": {OWN: PROJECT + f'[tool.uv.sources]\ncalib = {{ path = "../{WHEEL}" }}'},
@@ -71,6 +85,7 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "my cache"))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     (tmp_path / "ships").mkdir()
+    (tmp_path / USERS).parent.mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "public")
     return tmp_path
 
@@ -98,6 +113,59 @@ def sent(*requirements: str, **options: Any) -> set[str]:
 def test_indirect_dependency_comes_from_the_declared_origin(root: Path, name: str) -> None:
     write(root, DECLARATIONS[name])
     assert {"public high", "private calib"} <= sent("high", folder=root / "ships")
+
+
+VARIABLES = {
+    "UV_COMPILE_BYTECODE": "1",
+    "UV_CONSTRAINT": "absent.txt",
+    "UV_EXCLUDE_NEWER": "2000-01-01",
+    "UV_LINK_MODE": "symlink",
+    "UV_NO_BINARY": "1",
+    "UV_OVERRIDE": "absent.txt",
+    "UV_PYTHON": "3.8",
+    "UV_REQUIRE_HASHES": "1",
+    "UV_RESOLUTION": "lowest",
+    "UV_WORKING_DIR": "absent",
+}
+"""Variables of uv that say what is installed, where or how."""
+
+SETTINGS = (
+    "compile-bytecode = true",
+    'constraint-dependencies = ["calib<1"]',
+    'override-dependencies = ["calib==9"]',
+    'exclude-dependencies = ["calib"]',
+    'exclude-newer = "2000-01-01"',
+    'required-version = "<0.1"',
+    "pip.no-deps = true",
+    'pip.no-emit-package = ["calib"]',
+    "pip.emit-index-url = true",
+    "pip.require-hashes = true",
+    'pip.target = "elsewhere"',
+)
+"""Such settings in a file."""
+
+
+@pytest.mark.parametrize("place", ["variables", OWN, "ships/uv.toml", USERS])
+def test_settings_of_uv_say_only_where_packages_come_from(
+    root: Path, monkeypatch: pytest.MonkeyPatch, place: str
+) -> None:
+    plain = sent("high", folder=root / "ships")
+    assert {"public high", "public calib"} <= plain
+    shutil.rmtree(root / "my cache")
+    if place == "variables":
+        for name, value in VARIABLES.items():
+            monkeypatch.setenv(name, value)
+    else:
+        write(root, {place: (PROJECT + "[tool.uv]\n") * (place == OWN) + "\n".join(SETTINGS)})
+    assert sent("high", folder=root / "ships") == plain
+
+
+def test_a_misspelt_index_outdates_a_cached_resolution(root: Path) -> None:
+    write(root, {OWN: PROJECT + "[tool.uv]\n"})
+    sent("calib", folder=root / "ships")
+    write(root, {OWN: PROJECT + '[tool.uv]\nrequired-version = "<0.1"\nindexes = ["own"]'})
+    with pytest.raises(InputError, match=r"would ignore.*indexes"):
+        sent("calib", folder=root / "ships")
 
 
 def test_pin_outdates_a_cached_resolution_and_yields_to_a_named_wheel(root: Path) -> None:
