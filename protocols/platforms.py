@@ -12,8 +12,14 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from protocols.features import IMAGE, PLATFORM, PYTHON
-from protocols.jobspec import Image
+from protocols.features import IMAGE, PLATFORM, PYTHON, V12
+from protocols.jobspec import Image, JobSpec
+
+ANY_PYTHON = "py3"
+"""The key without wheels in a job's `environments` that lets any daemon's own Python run the job.
+
+Release 0.11.0 takes it for a platform that no node has, and so insists on the job's `python`.
+"""
 
 _MANYLINUX = re.compile(r"(\w+)-manylinux_2_([0-9]{1,3})")
 """Pattern of a Linux platform: its processor architecture and its minor version of glibc."""
@@ -64,6 +70,16 @@ def pythons_in(features: Iterable[str]) -> list[str]:
     names = {name.removeprefix(PYTHON) for name in features if name.startswith(PYTHON)}
     versions = (name for name in names if re.fullmatch(r"[0-9]\.[0-9]{1,3}", name))
     return sorted(versions, key=lambda version: (version[0], len(version), version))
+
+
+def substitutes_python(features: Collection[str]) -> bool:
+    """Return whether a node runs a job that has `ANY_PYTHON` even if it lacks the job's Python."""
+    return V12 in features and bool(pythons_in(features))
+
+
+def required_python(spec: JobSpec) -> str | None:
+    """Return the only version of Python that can run a job, or None if there is no such limit."""
+    return None if ANY_PYTHON in (spec.environments or ()) else spec.python or None
 
 
 def patch_in(features: Iterable[str], version: str) -> int:

@@ -1,4 +1,4 @@
-"""The findings of `meshd doctor` that say what to install on each node with this release.
+"""The findings of `meshd doctor` that say what an upgrade of meshd, or of its Python, needs.
 
 They also work with a daemon of the previous release, so that they can be read before any upgrade.
 """
@@ -10,17 +10,51 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from meshd.base.python_version import python_version
 from meshd.cli.finding import Finding
 from meshd.cli.output import format_count
 from meshd.client.connection import Client
+from protocols.features import SICK
 from protocols.types import NodeId
+
+_LISTINGS = {
+    "resident program": ("/v1/residents", "name"),
+    "standing job": ("/v1/standing", "name"),
+    "service": ("/v1/services", "service"),
+}
+"""The request that lists each kind of lasting work, and the key of a name in its answer."""
+
+_STOPPED = ("stopping", "stopped", "removing", "taken-over")
+"""The statuses of the work that will not run again."""
 
 
 def upgrade_findings(client: Client, status: dict[str, Any]) -> Iterator[Finding]:
-    """Yield the steps that a mesh without an operator, or with nodes to upgrade, still needs."""
+    """Yield the steps that a mesh without an operator needs, and the work that needs one Python."""
     nodes = client.get("/v1/nodes")
     if status["trust"]["open"]:
         yield from _adoption(client, status, nodes)
+    # The list of services may wait for a commit, which a sick disk holds up.
+    if not any(row["me"] and SICK in row["features"] for row in nodes):
+        yield from _pythons(client)
+
+
+def _pythons(client: Client) -> Iterator[Finding]:
+    """Name the lasting work that a node can no longer run once its Python has changed.
+
+    This is a warning only if this command already runs on another Python, as before an upgrade.
+    """
+    names: dict[str, list[str]] = {}
+    for kind, (path, key) in _LISTINGS.items():
+        for work in client.get(path):
+            if (version := work.get("required_python")) and work["status"] not in _STOPPED:
+                names.setdefault(version, []).append(f"{kind} {work[key]}")
+    for version, work_names in sorted(names.items()):
+        found = f"this work runs only on nodes that keep Python {version}: {', '.join(work_names)}"
+        if version == python_version():
+            yield Finding("python", "ok", found)
+        else:
+            advice = "update it from here as its nodes move to this command's Python"
+            yield Finding("python", "warning", found, advice)
 
 
 def _adoption(

@@ -48,7 +48,8 @@ def _build_python_job(client: Client, job: Job, given: Path | None, split: int) 
         raise InputError("bad-job-file", "'image' brings its own packages: remove 'requirements'")
     if job.requirements:
         client.machine.require_installation("requirements")
-    if job.function is not None or job.items is not None:
+    is_pickled = job.function is not None or job.items is not None
+    if is_pickled:
         built = build_function_job(job, folder, client.machine.hash_seed)
     elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):
         keys = replace(job, requirements=()).to_document()
@@ -58,5 +59,7 @@ def _build_python_job(client: Client, job: Job, given: Path | None, split: int) 
         message = "'requirements' needs a 'function', or a command that starts with \"python\""
         raise InputError("bad-job-file", message)
     built.spec["python"] = python_version()
-    add_requirements(client, built, job.requirements or (), folder=given)
+    add_requirements(
+        client, built, job.requirements or (), folder=given, is_portable=not is_pickled
+    )
     return built

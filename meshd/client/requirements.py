@@ -16,12 +16,13 @@ from meshd.base.python_version import python_platform, python_version
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import working
 from meshd.host.dependencies.origins import HeaderTable, Origins, project_folder
+from meshd.host.dependencies.portability import fit_every_python
 from meshd.host.dependencies.resolve import ResolvedWheel, check_requirements, resolve
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
 from protocols.jobspec import NAMED_NODES_MAX, PLATFORMS_MAX
-from protocols.platforms import patch_in, platform_in, pythons_in
+from protocols.platforms import ANY_PYTHON, patch_in, platform_in, pythons_in, substitutes_python
 
 _log = logging.getLogger("meshd")
 
@@ -34,6 +35,7 @@ def add_requirements(
     folder: Path | None = None,
     header: HeaderTable | None = None,
     may_wait: bool = False,
+    is_portable: bool = False,
     warn: Callable[[str], None] = _log.warning,
 ) -> None:
     """Resolve requirements for the Python that a job names, and add their wheels to it.
@@ -45,6 +47,8 @@ def add_requirements(
         header: The script that the job runs, with its own sources.
         may_wait: Whether the job may wait for a node. If none qualifies yet, it then gets the
             wheels for this machine's platform.
+        is_portable: Whether the program itself runs under any Python, unlike a pickled function.
+            If its wheels do too, a node that lacks the job's Python uses its own.
         warn: Receives a message for each kind of node that is left out for lack of a wheel.
 
     Raises:
@@ -56,14 +60,10 @@ def add_requirements(
         return
     python = job.spec["python"]
     nodes = eligible_nodes(client, job.spec["placement"])
-    offered = {
-        node: (platform_in(features), patch_in(features, python))
-        for node, features in nodes.items()
-        if python in pythons_in(features) and platform_in(features)
-    }
+    own = (python_platform(), sys.version_info.micro if python == python_version() else 0)
+    offered = _targets(nodes, python, own[1] if is_portable else None)
     if not offered and not may_wait:
         client.post("/v1/jobs/check", spec=job.spec, id=None)  # Refuse before any download.
-    own = (python_platform(), sys.version_info.micro if python == python_version() else 0)
     folder = folder or project_folder(wanted, header[0] if header else None)
     origins = Origins.from_folder(folder, wanted, header)
     served, failures = _resolve_each(wanted, origins, python, set(offered.values()) or {own})
@@ -72,6 +72,28 @@ def add_requirements(
     for failure in failures:
         warn(f"some nodes are not used, because {failure}")
     _add_environments(job, served, offered)
+    paths = {wheel.path for _, wheels in served.values() for wheel in wheels}
+    if is_portable and len(served) < PLATFORMS_MAX and fit_every_python(wanted, paths):
+        job.spec["environments"][ANY_PYTHON] = []
+
+
+def _targets(
+    nodes: Mapping[str, Sequence[str]], python: str, default_patch: int | None
+) -> dict[str, tuple[str, int]]:
+    """Return the platform and the patch release of Python for which to resolve, for each node.
+
+    Args:
+        nodes: The features of each node.
+        default_patch: The patch release for a node that would use another Python instead, or None
+            to leave such nodes out.
+    """
+    targets = {}
+    for node, features in nodes.items():
+        if (platform := platform_in(features)) and python in pythons_in(features):
+            targets[node] = (platform, patch_in(features, python))
+        elif platform and default_patch is not None and substitutes_python(features):
+            targets[node] = (platform, default_patch)
+    return targets
 
 
 def _add_environments(

@@ -107,7 +107,10 @@ def python_warnings(
         return
     offered = eligible_nodes(client, {"labels": (), "nodes": nodes}, key="name")
     minor = own if has_requirements else ""
-    versions = {node: _python_of(features, minor) for node, features in offered.items()}
+    versions = {
+        node: _python_of(features, minor) or _python_of(features, "")
+        for node, features in offered.items()
+    }
     unfit = [
         f"{node} has {version}"
         for node, version in sorted(versions.items())

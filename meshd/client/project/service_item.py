@@ -259,5 +259,5 @@ def _build_with_packages(
         for each in work.options.job.packages or ()
     ]
     folder = work.folder.absolute() if work.table else None
-    add_requirements(client, built, packages, folder=folder, warn=warn)
+    add_requirements(client, built, packages, folder=folder, is_portable=True, warn=warn)
     return built

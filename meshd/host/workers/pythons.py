@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from meshd.base.python_version import python_platform
+from meshd.base.python_version import python_platform, python_version
 from meshd.core import RunShard
 from meshd.host.workers.environments import EnvironmentCache, Verify
 from meshd.host.workers.interpreters import Interpreter
 from protocols.errors import MeshError
-from protocols.platforms import best_platform
+from protocols.platforms import ANY_PYTHON, best_platform
 from protocols.types import Cid
 
 
@@ -30,7 +30,8 @@ class NodePythons:
         """Yield the shard with the path of its Python, and the folders that it needs to read.
 
         Args:
-            shard: A command that requires a version of Python.
+            shard: A command that names a version of Python. If the node lacks that, and the wheels
+                fit every version, it gets the daemon's.
             files: The path of each of the shard's blobs.
             verify: Verifies the wheels, if an environment must be built from them.
 
@@ -40,6 +41,8 @@ class NodePythons:
         """
         options = shard.options
         python = self.interpreters.get(options.python or "")
+        if python is None and ANY_PYTHON in options.environments:
+            python = self.interpreters.get(python_version())
         if python is None:
             message = f"the node has no Python {options.python}; start it with --python PATH"
             raise MeshError("command-failed", message)

@@ -49,7 +49,7 @@ from protocols.features import (
     shares_network,
 )
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
-from protocols.platforms import image_platforms_in, pythons_in
+from protocols.platforms import image_platforms_in, pythons_in, required_python
 from protocols.record import Beacon
 from protocols.types import SECOND, Cid, Instant, NodeId
 
@@ -382,7 +382,7 @@ def lacking_setting(context: RequestContext, node: NodeId, kind: str) -> str:
 
 def _check_python(context: RequestContext, spec: JobSpec, beacons: dict[NodeId, Beacon]) -> None:
     """Raise "no-candidates", with the versions on offer, if no node has a job's Python."""
-    if not spec.python:
+    if not required_python(spec):
         return
     members = context.node.cluster.directory.members
     able = (node for node, beacon in beacons.items() if offers_kind(beacon, "command"))

@@ -73,7 +73,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     wheel_of_installed(folder / "wheels", "msgspec")
     try:
         up(folder / "desk", "--slots", "0")
-        worker = up(folder / "worker", "--allow-command", "--sandbox", "strict")
+        worker = up(folder / "worker", "--name=worker", "--allow-command", "--sandbox", "strict")
         assert meshd("connect", worker["addresses"][0], home=folder / "desk").code == 0
         until(lambda: any(row["slots"] for row in Mesh(folder / "desk").nodes()), 60)
         yield folder
@@ -114,6 +114,55 @@ def test_refusals_name_the_package_or_the_versions_and_the_flag(folder: Path) ->
         assert run.code == 5
         assert python_version() in run.err
         assert "meshd up --python PATH" in run.err
+
+
+SAYS_VERSION = ("python", "-c", "import greeter, sys; print('%d.%d' % sys.version_info[:2])")
+"""A command that needs `greeter`, and prints the version of its Python."""
+
+
+@pytest.fixture
+def desk(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Mesh:
+    for name, value in settings(folder).items():
+        monkeypatch.setenv(name, value)
+    return Mesh()
+
+
+@pytest.fixture
+def earlier_python(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Have the client build its work for a Python that no node offers."""
+    for module in ("job_building", "resident_program"):
+        monkeypatch.setattr(f"meshd.client.{module}.python_version", lambda: "3.10")
+
+
+@pytest.mark.usefixtures("earlier_python")
+def test_pure_wheels_run_under_the_python_that_a_node_has_now(desk: Mesh, folder: Path) -> None:
+    job = Job(command=SAYS_VERSION, requirements=["greeter"])
+    assert desk.run(job) == [f"{python_version()}\n".encode()]
+    make_wheel(folder / "wheels", "old", tag="cp310-none-any")
+    for bound in (
+        Job(command=SAYS_VERSION, requirements=["greeter", "old"]),
+        Job(function=abs, items=[1], requirements=["greeter"]),
+    ):
+        with pytest.raises(MeshError, match=r"no node offers Python 3\.10"):
+            desk.submit(bound)
+
+
+def test_the_doctor_names_the_work_that_needs_one_python(desk: Mesh, folder: Path) -> None:
+    make_wheel(folder / "wheels", "capped", python="<3.40")
+    for name in ("capped", "greeter"):
+        job = Job(command=("python", "-V"), requirements=[name])
+        desk.start_resident(name, job.command, on=["worker"], requirements=[name])
+        desk.start_standing(name, job, "raw/*", ["worker"])
+        desk.start_service(name, job, every_s=600, guardians=1)
+    findings = meshd("doctor", "--json", home=folder / "desk").json
+    (found,) = (each["found"] for each in findings if each["what"] == "python")
+    names = "resident program capped, standing job capped, service capped"
+    assert found.endswith(f"Python {python_version()}: {names}")
+    for name in ("capped", "greeter"):
+        desk.stop_resident(name)
+        desk.stop_standing(name)
+        desk.stop_service(name)
+    assert "capped" not in meshd("doctor", home=folder / "desk").out
 
 
 @pytest.mark.extended

@@ -150,6 +150,10 @@ class ServiceSummary(msgspec.Struct):
     """Number of the latest ids that it is sure to remember; null if `ids` is."""
     oldest_id_age_s: float | None = None
     """Age of the oldest remembered id; null if there is none, or if that is unknown."""
+    required_python: str | None = None
+    """The only version of Python that can run it; null if any can, or if this daemon lacks the
+    program.
+    """
     project: str = ""
     """Name of the project whose table has last described it at this daemon; empty if none has."""
     guardians_wanted: int = 1

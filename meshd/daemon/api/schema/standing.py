@@ -108,6 +108,8 @@ class StandingSummary(msgspec.Struct):
     """Name of the project whose table has last described it at this daemon; empty if none has."""
     warnings: list[str] = []
     """Warnings for the user. Only the answer to the start has any."""
+    required_python: str | None = None
+    """The only version of Python that can run it, such as "3.14"; null if any version can."""
 
 
 class StandingResultsRequest(Request, frozen=True):
