@@ -285,14 +285,35 @@ async def serve_listener(
     config = Config()
     config.errorlog = config.accesslog = None
     config.include_server_header = False
-    wrapped = ASGIWrapper(cast("ASGIFramework", app))
     context = WorkerContext(max_requests=None)
 
     async def serve(stream: trio.SocketStream) -> None:
         hang_up_probe.set(partial(is_closed_by_peer, stream))
+        wrapped = ASGIWrapper(cast("ASGIFramework", partial(_answer_or_close, app, stream)))
         # Hypercorn's annotation names only streams with TLS, but it takes plain ones too.
         await TCPServer(wrapped, config, context, ConnectionState({}), cast("Any", stream)).run()
 
     listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
     task_status.started()
     await trio.serve_listeners(serve, listeners)
+
+
+async def _answer_or_close(
+    app: ASGIApp, stream: trio.SocketStream, scope: Scope, receive: Receive, send: Send
+) -> None:
+    """Run an app, and close its connection if it leaves a response unfinished.
+
+    Hypercorn keeps that connection open, so the client would wait for the rest for ever.
+    """
+    is_unfinished = False
+
+    async def note_progress(message: Message) -> None:
+        nonlocal is_unfinished
+        await send(message)
+        is_unfinished = message["type"] == "http.response.start" or message.get("more_body", False)
+
+    try:
+        await app(scope, receive, note_progress)
+    finally:
+        if is_unfinished:
+            await trio.aclose_forcefully(stream)
