@@ -26,11 +26,11 @@ FOLDER = Path(__file__).parent
 RECORDINGS = {str(path.relative_to(FOLDER)): release_of(path) for path in frozen_files("*.rec")}
 """The release that has made each recording."""
 
-FIRST_CHANGED = {"0.10.0/London.rec": (16, "PayloadOffered")}
+FIRST_CHANGED = {"0.10.0/London.rec": (43, "JobSubmitted")}
 """For each recording, the number and type of the first event to which a node now reacts otherwise.
 
 A node stores its steady clock as it starts, which no release before 0.5.0 did. Its handshake offers
-runs of pieces, which no release before 0.10.0 did. It encrypts no payload for a node of 0.10.0.
+runs of pieces, which no release before 0.10.0 did. It gives no work to a node of 0.10.0.
 A recording that is not listed must replay to its end.
 """
 FIRST_CHANGED |= {

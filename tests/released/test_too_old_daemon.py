@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 TROUBLE = ("Traceback", "bad-", "unknown-message", "row-set-aside")
 
 
-def test_it_relays_but_gets_no_work(tmp_path: Path) -> None:
+def test_it_relays_and_receives_letters_but_gets_no_work(tmp_path: Path) -> None:
     """The old daemon is the only path between two new ones, and has the most slots."""
     with closing(MixedMesh(tmp_path, "0.10.0")) as mesh:
         mesh.start("old", "--allow-command", "--slots=8", released=True)
@@ -43,6 +43,7 @@ def test_it_relays_but_gets_no_work(tmp_path: Path) -> None:
         with pytest.raises(MeshError, match="upgrade"):
             near.start_resident("idle", ["sleep", "600"], on=["old"])
 
-        near.send("far", b"hello")
-        assert [letter.body for letter in mesh["far"].read()] == [b"hello"]
+        for name in ("old", "far"):
+            near.send(name, b"hello")
+            assert [letter.body for letter in mesh[name].read()] == [b"hello"]
         assert [word for word in TROUBLE if word in mesh.logs()] == []

@@ -156,6 +156,8 @@ class ControllerGroups:
         """
         context = self._context
         term = state.term
+        if self._is_foreign_stop(state):  # The reply ends its retransmission.
+            return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
         if term.is_stopped:
             self.bury(term, state.reason or "")
         if term.model not in self.by_model:
@@ -173,6 +175,15 @@ class ControllerGroups:
         elif state.deployment:
             self.by_model[term.model].on_deployment(term, _parse_deployment(state))
         return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
+
+    def _is_foreign_stop(self, state: ControlState) -> bool:
+        """Return whether a node claims to have stopped another operator's model."""
+        term = state.term
+        if not term.is_stopped or state.reason:
+            return False
+        group = self.by_model.get(term.model)
+        origin = origin_of(group) if group else (term.origin, None)
+        return self._context.node.scheduler.ownership.is_stranger(term.controller, *origin)
 
     def _with_reason(self, model: int, states: Outgoing) -> Outgoing:
         """Add to a group's messages why its model was cancelled, if it was."""

@@ -33,8 +33,8 @@ from tests.sim.sample_worlds import START, WORKER, planned
 
 SECRET = b"attack at dawn"
 
-EARLIER_FEATURES = tuple(name for name in NODE_FEATURES if name != OLDEST_PEER)
-"""The features of a node that is too old, and so neither encrypts nor decrypts."""
+EARLIER_FEATURES = tuple(name for name in NODE_FEATURES if name not in ("v4", OLDEST_PEER))
+"""The features of a node that, like one of release 0.3.0, neither encrypts nor decrypts."""
 
 
 class Tap:
