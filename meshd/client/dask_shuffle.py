@@ -23,16 +23,16 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from meshd.apps.executor.pickling import _Named
+from meshd.apps.executor.pickling import Named
 from meshd.apps.executor.worker.frames import PACKAGE
 
 _STORE_PREFIXES = ("partd-", "zpartd-")
 """The beginnings of the Dask keys of the tasks that create a store, for bags and for dataframes."""
 
-_RUN_BATCH = _Named(f"{PACKAGE}.dask_tasks:run_batch")
+_RUN_BATCH = Named(f"{PACKAGE}.dask_tasks:run_batch")
 """The function on a worker that runs tasks which use no store."""
 
-_RUN_TASK = _Named(f"{PACKAGE}.dask_tasks:run_with_stores")
+_RUN_TASK = Named(f"{PACKAGE}.dask_tasks:run_with_stores")
 """The function on a worker that runs one task with proxies for its stores."""
 
 Submit = Callable[..., Future[Any]]

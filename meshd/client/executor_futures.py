@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextvars import ContextVar
 from typing import Any, Protocol
 
-from meshd.apps.executor.pickling import Pickled, _Named, pickled
+from meshd.apps.executor.pickling import Named, Pickled, pickled
 from meshd.apps.executor.worker.frames import PACKAGE
 
 
@@ -70,7 +70,7 @@ class MeshFuture[T](Future[T]):
         if inputs is None:
             raise TypeError("a future can be sent only among the arguments of a call")
         inputs.append(self)
-        return operator.getitem, (_Named(f"{PACKAGE}.inputs:RESULTS"), len(inputs) - 1)
+        return operator.getitem, (Named(f"{PACKAGE}.inputs:RESULTS"), len(inputs) - 1)
 
 
 def stop_calls(futures: Iterable[MeshFuture[Any]]) -> None:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from meshd.apps.executor.errors import exception_of
-from meshd.apps.executor.pickling import _Named
+from meshd.apps.executor.pickling import Named
 from meshd.apps.executor.worker.frames import PACKAGE, is_plain
 from meshd.apps.executor.worker.spans import NotSimple, SnapshotPickler, restored
 from meshd.client.executor_futures import MeshFuture, stop_calls
@@ -39,7 +39,7 @@ class ChunkFunction:
     function: Callable[..., Any]
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return partial, (_Named(f"{PACKAGE}.spans:run_chunk"), self.function)
+        return partial, (Named(f"{PACKAGE}.spans:run_chunk"), self.function)
 
 
 @dataclass(slots=True)

@@ -40,7 +40,13 @@ from meshd.apps.executor.own_modules import OwnModules
 from meshd.apps.executor.pickling import Pickled, pickled
 from meshd.apps.executor.schema import ExecutorReport
 from meshd.apps.executor.script_folder import ScriptFolder
-from meshd.apps.executor.worker.frames import NODE_VARIABLE, FrameKind, Outcome, frame
+from meshd.apps.executor.worker.frames import (
+    INDEX_VARIABLE,
+    NODE_VARIABLE,
+    FrameKind,
+    Outcome,
+    frame,
+)
 from meshd.client.connection import Client
 from meshd.client.executor_monitor import ExecutorMonitor
 from meshd.client.worker_link import PendingCall, WorkerLink
@@ -51,9 +57,6 @@ FAILED_STARTS_MAX = 3
 
 HELD_BYTES_MAX = 512 << 20
 """Size of the arguments of unfinished calls above which `submit` waits (backpressure)."""
-
-INDEX_VARIABLE = "MESHD_WORKER_INDEX"
-"""The environment variable in which a worker finds its index."""
 
 _NO_FAULT = ("released", "worker-lost", "cancelled", "deadline")
 """The codes of a worker's end that do not suggest that the next worker will fail to start too."""
@@ -120,7 +123,9 @@ class ExecutorSession:
             MeshError: The daemon's reason for refusing the executor.
         """
         self._names = self._modules.names()
-        self._first_settings = frame(FrameKind.SETTINGS, self._inheritance.snapshot(self._modules))
+        if self._initializer is not None:
+            settings = self._inheritance.snapshot(self._modules, is_final=False)
+            self._first_settings = frame(FrameKind.SETTINGS, settings)
         self._folder.open()
         rows = self.client.lines_of("/v1/executors", **request)
         opened = next(rows, None)
@@ -206,9 +211,8 @@ class ExecutorSession:
         with self.changed:
             if self._later_settings:
                 return
-            self._later_settings = frame(
-                FrameKind.SETTINGS, self._inheritance.snapshot(self._modules)
-            )
+            settings = self._inheritance.snapshot(self._modules, is_final=True)
+            self._later_settings = frame(FrameKind.SETTINGS, settings)
             for link in self.links.values():
                 link.prepare(names, ())
                 link.send(self._later_settings)
@@ -502,7 +506,7 @@ class ExecutorSession:
     def _on_message(self, link: WorkerLink, kind: int, message: Any) -> None:
         now = time.monotonic_ns()
         if kind == FrameKind.ANSWERS:
-            if link.files.staged:
+            if link.files.has_news:
                 message = [self._with_files(link, *answer) for answer in message]
             if link.lost_writes:
                 failure = _raised(RuntimeError(link.lost_writes))
@@ -585,7 +589,7 @@ def _nesting_error(reason: str) -> BrokenMeshExecutor:
     return BrokenMeshExecutor("nested-executor", message)
 
 
-def _raised(error: Exception) -> tuple[Any, ...]:
+def _raised(error: BaseException) -> tuple[Any, ...]:
     """Return the outcome and the value with which a call fails although it has returned."""
     return Outcome.RAISED, (pickle.dumps(error), str(error), "The call had returned.")
 

@@ -16,7 +16,6 @@ from types import TracebackType
 
 import trio
 
-from meshd.apps.executor.worker.start_method import fork_if_sockets_are_denied
 from meshd.base.program_styles import resident_style
 from meshd.client.aio import AsyncMesh
 from meshd.client.mesh import Mesh
@@ -33,7 +32,6 @@ def main() -> None:
     SIGTERM cancels an async function and raises `SystemExit` in a plain one, so that it cleans up.
     """
     sys.path.insert(0, str(Path.cwd()))
-    fork_if_sockets_are_denied()
     _log_from_info()
     sys.excepthook = _print_failure
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())

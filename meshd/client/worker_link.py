@@ -27,9 +27,11 @@ from meshd.apps.executor.worker.frames import (
     FrameKind,
     FrameReader,
     LogSettings,
+    Lookup,
     frame,
     raw_frame,
 )
+from meshd.apps.executor.worker.stray_files import stray_message
 from meshd.client.connection import CHUNK_BYTES, Client, DuplexRequest
 from meshd.client.executor_futures import MeshFuture
 from meshd.client.executor_logging import handle_record, log_settings
@@ -152,8 +154,7 @@ class WorkerLink:
                     self.has_state = True
                 self.is_state_known = True
             case FrameKind.IMPORT:
-                find = self._inheritance.values.get if ":" in message else self._modules.source
-                self._outbox.put(frame(FrameKind.SOURCE, (message, find(message))))
+                self._outbox.put(frame(FrameKind.SOURCE, (message, self._answer(message))))
             case FrameKind.PART:
                 self.parts.setdefault(message[0], bytearray()).extend(message[1])
             case FrameKind.ANSWERS | FrameKind.SPLIT | FrameKind.HANDED_BACK | FrameKind.READY:
@@ -161,6 +162,11 @@ class WorkerLink:
                 on_message(self, kind, message)
             case _:
                 self._on_effect(kind, message)
+
+    def _answer(self, question: Any) -> object:
+        if isinstance(question, str):
+            return self._modules.source(question)
+        return self._inheritance.answer(self._modules, *question)
 
     def _on_effect(self, kind: int, message: Any) -> None:
         """Handle a message about something that a forked worker would share with this process."""
@@ -173,14 +179,23 @@ class WorkerLink:
                 self._folder.stage(self.files, message)
             case FrameKind.SAVED:
                 self.files.on_saved(message[0], FileChange(*message[1:]))
+            case FrameKind.LOOKUP:
+                self.files.lookups.setdefault(message[0], []).append(Lookup(*message[1:]))
             case FrameKind.OUTSIDE:
                 self._check_shared(*message)
 
-    def _check_shared(self, path: str, inode: int) -> None:
-        """Warn of a file outside the worker's folder, unless this process sees the same file."""
+    def _check_shared(self, number: int, path: str, inode: int | None) -> None:
+        """Fail a call that has saved a file in vain, unless this process sees the same file.
+
+        A folder that the node's owner has made writable keeps the file, which only gets a warning.
+        """
         with suppress(OSError):
-            if Path(path).stat().st_ino == inode:
+            if inode is not None and Path(path).stat().st_ino == inode:
                 return
+        if inode is None or path.startswith(("/tmp/", "/var/tmp/")):
+            remedy = "use a relative path below your folder, which comes back"
+            self.files.lost.setdefault(number, OSError(stray_message(path, remedy)))
+            return
         message = f"a call has written {path}, which stays on {self.started.node_name}"
         self._inheritance.warn(f"{message}; only relative paths below your folder come back")
 

@@ -2,42 +2,37 @@
 
 from __future__ import annotations
 
-import ctypes
-import itertools
 import logging
 import os
-import re
 import sys
-from collections.abc import Iterable, Mapping
+import threading
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from types import ModuleType
+from typing import Any
 
-from meshd.apps.executor.changed_variables import (
-    script_code,
-    sent_value,
-    source_of,
-    suspect_variables,
-)
+from meshd.apps.executor.environment import CallerEnvironment
+from meshd.apps.executor.fresh_import import compare_with_fresh_import
 from meshd.apps.executor.own_modules import OwnModules
-from meshd.apps.executor.pickling import Need, pickled, stored_values
+from meshd.apps.executor.pickling import (
+    CallPickler,
+    Need,
+    Substitute,
+    for_variables,
+    pickled,
+    stored_values,
+)
+from meshd.apps.executor.reachable_modules import reachable, words_of_running_code
+from meshd.apps.executor.snapshot import Numbers, VariableSnapshot
+from meshd.apps.executor.worker.manifests import Key
+from meshd.apps.executor.worker.remote_caller import Variables, machine
 from meshd.apps.executor.worker.settings import SETTINGS
-from meshd.apps.executor.worker.variables import UNKNOWN, Change, Changes, SentValue, value_name
-from meshd.base.telemetry import telemetry_environment
+
+ANNOUNCED_VARIABLES_MAX = 1_000
+"""Number of variables up to which a worker gets all their fingerprints without asking."""
 
 WARNINGS_MAX = 100
 """Maximum number of different warnings that one executor logs."""
-
-_NOT_THE_SCRIPTS = (
-    *("MESHD_", "KMP_", "PYTEST_", "PYDEVD_", "LC_CTYPE", "__CF_", "PYTHONHASHSEED"),
-    *("CLICOLOR", "FORCE_COLOR", "GIT_PAGER", "MPLBACKEND", "XDG_"),
-)
-"""The starts of the names of variables that Python, meshd, OpenMP, pytest and Jupyter set."""
-
-_SWITCH = re.compile(r"-?[0-9.,]{0,5}|true|false|yes|no|on|off", re.IGNORECASE)
-"""The values of environment variables that are too plain to be secrets."""
-
-_TOP_LEVEL_ASSIGNMENT = r"^(?:if .*\n\s+)?(?:os\.)?environ(?:\.setdefault\(|\[)."
-"""Pattern of the text before the name of an environment variable that a module's import sets."""
 
 _SEED = "numpy.random.seed"
 """The function that seeds NumPy's global generator."""
@@ -63,18 +58,23 @@ class Inheritance:
     Args:
         given: The environment variables that the user has passed in `env`.
         defaults: The other environment variables of a worker.
+        files: The paths below the working directory that a worker gets.
     """
 
-    def __init__(self, given: Mapping[str, str], defaults: Mapping[str, str]) -> None:
+    def __init__(
+        self, given: Mapping[str, str], defaults: Mapping[str, str], files: Sequence[str]
+    ) -> None:
         self._given = given
-        self._defaults = defaults
+        self.files = files
+        self.environment = CallerEnvironment(given, defaults)
         self._settings: dict[str, bytes | str] = {}
-        self._changes: dict[tuple[str, str], Change] = {}
+        self._snapshots: list[VariableSnapshot] = []
+        self._numbers: Numbers = {}
+        self._changes: dict[object, set[Key]] = {}
+        """The changed keys of a snapshot, by its number and the modules that were compared."""
+        self._lock = threading.Lock()
         self._needs: list[Need] = []
         """The shared arrays in the values, to which calls may write."""
-        self._switches: dict[str, str] = {}
-        self.values: dict[str, SentValue] = {}
-        """The values of the changed variables, for which workers ask by their `value_name`."""
         self._warned: set[str] = set()
 
     def warn(self, message: str) -> None:
@@ -84,12 +84,40 @@ class Inheritance:
             is_last = len(self._warned) == WARNINGS_MAX
             _log.warning("%s%s", message, " (further warnings are not shown)" if is_last else "")
 
-    def snapshot(self, own: OwnModules) -> tuple[object, ...]:
-        """Return the message of `FrameKind.SETTINGS`, with what has changed since the last one."""
+    def snapshot(self, own: OwnModules, *, is_final: bool) -> tuple[object, ...]:
+        """Return the message of `FrameKind.SETTINGS`. It omits the settings that are as before."""
         modules = imported_modules(own.names())
         for name in own.edited():  # A value that differs from the new file is no change.
             modules.pop(name, None)
-        return self._changed_settings(), self.environment(modules), self._changed_variables(modules)
+        reached = reachable(modules, words_of_running_code, own.source_of)
+        rules = self.environment.survey(map(own.source_of, reached))
+        taken = VariableSnapshot(modules, own, self.environment, self._pickle, self._numbers)
+        taken.take(reached)
+        taken.take_patches()
+        taken.freeze()
+        self._snapshots.append(taken)
+        outline = (list(modules), taken.libraries, own.names(), taken.folders, is_final)
+        is_small = len(taken.sizes()) <= ANNOUNCED_VARIABLES_MAX
+        manifests = taken.manifests([*taken.libraries, *reached] if is_small else ())
+        variables = Variables(len(self._snapshots) - 1, outline, machine(), manifests)
+        return self._changed_settings(), rules, tuple(variables)
+
+    def answer(self, own: OwnModules, number: int, method: str, keys: Sequence[Any]) -> object:
+        """Answer a worker's question about a snapshot, which names a method of `Caller`."""
+        snapshot = self._snapshots[number]
+        with self._lock:
+            if method == "manifests":
+                snapshot.take(keys)
+                snapshot.freeze()
+                return snapshot.manifests(keys)
+            if method == "values":
+                return snapshot.values(keys)
+            question = (number, own.sent(), len(snapshot.taken))
+            if question not in self._changes:
+                sources = {name: own.source(name) for name in own.sent()}
+                fresh = compare_with_fresh_import(snapshot, sources, self.environment, self.files)
+                self._changes[question] = fresh.changed
+            return self._changes[question].intersection(keys)
 
     def _changed_settings(self) -> dict[str, bytes | str]:
         """Return the pickle of each of the calling thread's settings, or why there is none."""
@@ -106,57 +134,16 @@ class Inheritance:
                 changed[name] = self._settings[name] = data
         return changed
 
-    def _changed_variables(self, modules: dict[str, ModuleType]) -> Changes:
-        changes = {}
-        for key, change in suspect_variables(modules).items():
-            is_new = change[0] == UNKNOWN or change != self._changes.get(key)
-            if is_new and (value := sent_value(*key, self._pickle)) is not None:
-                self.values[value_name(*key, change[0])] = value
-                changes[key] = self._changes[key] = change
-        return changes, frozenset(modules)
-
-    def _pickle(self, value: object) -> bytes:
-        data, needs = pickled(value)
+    def _pickle(self, value: object, substitute: Substitute | None) -> bytes:
+        data, needs = pickled(value, for_variables(CallPickler, substitute))
         if stored_values(needs):
             raise TypeError("a stored value travels only in a call")
         self._needs += needs
         return data
 
-    def environment(self, modules: dict[str, ModuleType]) -> tuple[dict[str, str], list[str]]:
-        """Return the arguments of `guard_environment`, for the variables that the code names.
-
-        The other variables that this process has set are mostly those of libraries.
-        """
-        if not (names := self._set_variables()):
-            return {}, []
-        texts = {c for code in script_code() for c in code.co_consts if isinstance(c, str)}
-        source = "\n".join(map(source_of, modules.values()))
-        named = []
-        for name in sorted(names - self._defaults.keys()):
-            # A worker repeats what the top level of a module does.
-            statement = rf"{_TOP_LEVEL_ASSIGNMENT}{re.escape(name)}\b"
-            is_used = f'"{name}"' in source or f"'{name}'" in source
-            if name in texts or (is_used and not re.search(statement, source, re.MULTILINE)):
-                named.append(name)
-        self._switches = {n: os.environ[n] for n in named if _SWITCH.fullmatch(os.environ[n])}
-        return self._switches, [name for name in named if name not in self._switches]
-
-    def has_set_zone(self) -> bool:
-        """Return whether the script has set `TZ`, and `env` does not."""
-        return "TZ" in _assigned_variables() and "TZ" not in self._given
-
-    def _set_variables(self) -> set[str]:
-        ours = {**telemetry_environment(), **self._defaults}
-        return {
-            name
-            for name in _assigned_variables()
-            - {"TZ", "TERM", "PAGER", "LINES", "COLUMNS", *self._given}
-            if not name.startswith(_NOT_THE_SCRIPTS) and os.environ.get(name) != ours.get(name)
-        }
-
     def warn_of_what_stays(self) -> None:
         """Warn of the environment variables and of the random seed that the script has set."""
-        if names := self._set_variables() - self._switches.keys() - _named_variables:
+        if names := self.environment.left_behind() - _named_variables:
             _named_variables.update(names)
             message = "the script has set environment variables that do not reach the workers"
             self.warn(f"{message}: {', '.join(sorted(names))}; pass those that calls need in env=")
@@ -176,23 +163,3 @@ def imported_modules(names: Iterable[str]) -> dict[str, ModuleType]:
         for name, module in dict(sys.modules).items()
         if name.partition(".")[0] in wanted and isinstance(module, ModuleType)
     }
-
-
-def _assigned_variables() -> set[str]:
-    """Return the names of the environment variables that were set since this process started.
-
-    On Linux, the first environment lies on the stack above `argv[0]`, and setenv(3) allocates below
-    it, which needs no /proc. Other systems report the first environment through sysctl(3).
-    """
-    try:
-        libc = ctypes.CDLL(None)
-        first = ctypes.c_size_t.in_dll(libc, "program_invocation_name").value
-        entries = ctypes.POINTER(ctypes.c_size_t).in_dll(libc, "environ")
-    except OSError, ValueError:
-        import psutil
-
-        inherited = psutil.Process().environ()
-        return {name for name, value in os.environ.items() if inherited.get(name, "") != value}
-    addresses = itertools.takewhile(bool, (entries[index] for index in itertools.count()))
-    texts = [ctypes.string_at(address) for address in addresses if address < first]
-    return {os.fsdecode(text.partition(b"=")[0]) for text in texts} & os.environ.keys()

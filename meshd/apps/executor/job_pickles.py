@@ -22,7 +22,14 @@ from typing import Any, TypeAlias, TypeVar
 
 import cloudpickle
 
-from meshd.apps.executor.pickling import CallPickler, Pickled, Reduced, pickled
+from meshd.apps.executor.pickling import (
+    CallPickler,
+    Pickled,
+    Reduced,
+    Substitute,
+    for_variables,
+    pickled,
+)
 from meshd.apps.executor.worker import definitions
 from meshd.base.python_version import signature_of
 
@@ -77,6 +84,11 @@ class JobPickles:
         """Pickle the items of one shard."""
         cells = dict(self._cells)
         return pickled(items, partial(_CanonicalPickler, self._token_of, cells, _SetOrder()))
+
+    def of_variable(self, value: object, substitute: Substitute | None) -> Pickled:
+        """Pickle the value of a module's variable."""
+        new_pickler = partial(_CanonicalPickler, self._token_of, dict(self._cells), _SetOrder())
+        return pickled(value, for_variables(new_pickler, substitute))
 
     def tokens(self) -> tuple[tuple[str, object], ...]:
         """Return each token in the pickles so far, with its class or function."""
@@ -166,7 +178,7 @@ class _CanonicalPickler(CallPickler):
         if kind is CodeType:
             name = _KERNEL_FOLDER.sub("ipykernel/", value.co_filename, count=1)
             return self.dispatch_table[kind](value.replace(co_filename=name))
-        if kind is TypeVar:
+        if kind is TypeVar and id(value) not in self._imported:
             build, arguments = self.dispatch_table[kind](value)
             if build is not getattr:  # The last argument is cloudpickle's random token.
                 return build, (*arguments[:-1], self._token_of(value))

@@ -1,72 +1,53 @@
-"""Collects the settings and variables that a script has changed, for a job with a function.
-
-An executor's workers find out what a fresh import gives. A job needs its keys before any shard
-runs, so a local process takes the worker's place, and only if a variable may have changed.
-"""
+"""Collects the settings and variables that a script has changed, for a job with a function."""
 
 from __future__ import annotations
 
-import os
 import pickle
-import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from functools import lru_cache
-from pathlib import Path
-from tempfile import TemporaryDirectory
-from types import ModuleType
 from typing import NamedTuple
 
-from meshd.apps.executor.changed_variables import sent_value, suspect_variables
+from meshd.apps.executor.fresh_import import compare_with_fresh_import
 from meshd.apps.executor.inheritance import Inheritance, imported_modules
-from meshd.apps.executor.program import PROGRAM_FILE, worker_program
-from meshd.apps.executor.worker.frames import PACKAGE
+from meshd.apps.executor.own_modules import OwnModules
+from meshd.apps.executor.reachable_modules import reachable, words_in
+from meshd.apps.executor.snapshot import Dump, VariableSnapshot
 from meshd.apps.executor.worker.importer import ModuleReply
+from meshd.apps.executor.worker.manifests import Key, Manifest, SentValue
 from meshd.apps.executor.worker.settings import SETTINGS
-from meshd.apps.executor.worker.variables import UNKNOWN, Change, SentValue, value_name
-from meshd.base.child_python import python_command
 
-IMPORT_TIMEOUT_S = 30
-"""Time after which the fresh import is given up, and all suspect variables count as changed."""
+SPARE_BYTES_MAX = 4_096
+"""Size up to which an unchanged value travels with a job that has changes.
 
-_PROBE = f"""import os, pickle, sys, tempfile
-tempfile.tempdir = os.getcwd()
-sys.path.insert(0, os.path.abspath({PROGRAM_FILE!r}))
-from {PACKAGE}.importer import CopyImporter
-from {PACKAGE}.variables import fingerprint, variable_at
-modules, imports, variables = pickle.load(sys.stdin.buffer)
-sys.meta_path.insert(0, CopyImporter(modules.get, modules))
-with open("fingerprints", "w") as report:
-    for name in imports:
-        __import__(name)
-    report.write(" ".join(str(fingerprint(variable_at(m, path), m)) for m, path in variables))
-os._exit(0)
+A shard may import a module after a change, and so compute a value that the script's import has not.
 """
-"""The source of the process that imports modules as a worker does, and reports their variables."""
 
 
 class JobSettings(NamedTuple):
     """The changes that a shard takes over, in the order of the arguments of `batch._inherit`."""
 
     settings: dict[str, bytes | str]
-    environment: tuple[dict[str, str], list[str]]
-    changes: dict[tuple[str, str], Change]
-    imported: list[str]
-    """The own modules that the script has imported, if any variable has changed."""
-    values: dict[str, SentValue]
+    environment: tuple[object, ...]
+    refused: list[str]
+    """The script's modules whose variables were not compared, and which no shard may import."""
+    outline: tuple[object, ...] = ()
+    """The fields of a `SnapshotOutline`. This and the rest are empty if nothing has changed."""
+    manifests: Mapping[str, Manifest] = {}
+    changes: Sequence[Key] = ()
+    values: Mapping[Key, SentValue] = {}
 
     def pickles(self) -> list[bytes]:
         """Return the pickles of the variables, which may refer to further modules."""
-        parts = (v.values() if isinstance(v, dict) else [(0, v)] for v in self.values.values())
-        return [data for entries in parts for _, data in entries if isinstance(data, bytes)]
+        parts = (part for key in self.changes for part in self.values[key])
+        return [data for data in parts if isinstance(data, bytes)]
 
 
 def collect_settings(
     inheritance: Inheritance,
+    own: OwnModules,
     pickles: Sequence[bytes],
     modules: Mapping[str, ModuleReply],
-    dump: Callable[[object], bytes],
+    dump: Dump,
 ) -> JobSettings:
     """Return the changes that a job may depend on, which thus enter the keys of its shards.
 
@@ -75,37 +56,35 @@ def collect_settings(
         modules: The caller's own modules that the job carries.
         dump: Pickles a value reproducibly.
     """
-    own = imported_modules(modules)
+    imported = imported_modules(name for name in modules if isinstance(modules[name], dict))
     texts = [*pickles, pickle.dumps(modules)]
-    environment = inheritance.environment(own)
+    environment = inheritance.environment
+    reached = reachable(imported, lambda: words_in(pickles), own.source_of)
+    refused = sorted(imported.keys() - reached)
+    rules = environment.survey(_sources(modules))
     inheritance.warn_of_what_stays()
-    changes = {}
-    values = {}
-    for key, change in _changed_variables(own, pickles, modules).items():
-        if (value := sent_value(*key, dump)) is not None:
-            changes[key] = change
-            values[value_name(*key, change[0])] = value
-    settings = _changed_options(inheritance, texts, dump)
-    return JobSettings(settings, environment, changes, sorted(own) if changes else [], values)
+    settings = _changed_options(inheritance, texts, lambda value: dump(value, None))
+    snapshot = VariableSnapshot(imported, own, environment, dump, {})
+    snapshot.take(reached)
+    snapshot.take_patches(
+        lambda name: name == "builtins" or _is_named(name.partition(".")[0], texts)
+    )
+    fresh = compare_with_fresh_import(snapshot, modules, environment, inheritance.files)
+    if not fresh.changed:
+        return JobSettings(settings, rules, refused)
+    changes = sorted(fresh.changed, key=str)
+    spare = [key for key, size in snapshot.sizes().items() if size <= SPARE_BYTES_MAX]
+    if fresh.has_read_secrets:  # Any value may have been computed from one.
+        spare = []
+    outline = (reached, snapshot.libraries, sorted(modules), snapshot.folders)
+    manifests = snapshot.manifests([*snapshot.libraries, *reached])
+    values = snapshot.values(dict.fromkeys([*changes, *spare]))
+    return JobSettings(settings, rules, refused, outline, manifests, changes, values)
 
 
-def _changed_variables(
-    own: dict[str, ModuleType], pickles: Sequence[bytes], modules: Mapping[str, ModuleReply]
-) -> dict[tuple[str, str], Change]:
-    texts = [*pickles, pickle.dumps(modules)]
-    suspects = {
-        key: change
-        for key, change in suspect_variables(own).items()
-        if key[0] == "builtins" or _is_named(key[0].partition(".")[0], texts)
-    }
-    if not suspects:
-        return {}
-    imports = [name for name in sorted(own) if _is_named(name, pickles)] + [m for m, _ in suspects]
-    fresh = _fresh_fingerprints(pickle.dumps((modules, imports, list(suspects))))
-    marks = dict(zip(suspects, fresh, strict=False))
-    changed = {k for k, (mark, *_) in suspects.items() if mark == UNKNOWN or mark != marks.get(k)}
-    # A module that a shard imports after a change may copy a value that the script's has not.
-    return {k: v for k, v in suspects.items() if k in changed or (changed and not v[1])}
+def _sources(modules: Mapping[str, ModuleReply]) -> list[bytes]:
+    packages = (reply for reply in modules.values() if isinstance(reply, dict))
+    return [text or b"" for x in packages for key, (_, text) in x.items() if key.endswith(".py")]
 
 
 def _is_named(module: str, texts: Sequence[bytes]) -> bool:
@@ -121,31 +100,10 @@ def _changed_options(
         library = setting.module
         has_defaults = library == "decimal" or library not in sys.stdlib_module_names
         is_used = has_defaults and library in sys.modules and _is_named(library, texts)
-        if is_used or (name == "time zone" and inheritance.has_set_zone()):
+        if is_used or (name == "time zone" and inheritance.environment.has_set_zone()):
             try:
                 if value := setting.read(sys.modules[library]):
                     options[name] = dump(value)
             except Exception as error:  # noqa: BLE001 (reading and pickling run the library's code)
                 options[name] = str(error)
     return options
-
-
-@lru_cache(1)
-def _fresh_fingerprints(request: bytes) -> tuple[int, ...]:
-    """Return what `_PROBE` reports, or nothing if it fails. A sweep's jobs share one answer."""
-    # A module that submits work when it is imported must not find the daemon a second time.
-    environment = {key: text for key, text in os.environ.items() if not key.startswith("MESHD_")}
-    with suppress(OSError, subprocess.SubprocessError), TemporaryDirectory() as folder:
-        Path(folder, PROGRAM_FILE).write_bytes(worker_program())
-        subprocess.run(
-            python_command("-c", _PROBE),
-            input=request,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            cwd=folder,
-            env=environment | {"MESHD_HOME": folder},
-            timeout=IMPORT_TIMEOUT_S,
-            check=True,
-        )
-        return tuple(map(int, Path(folder, "fingerprints").read_bytes().split()))
-    return ()

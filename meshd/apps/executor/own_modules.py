@@ -70,6 +70,16 @@ class OwnModules:
                     self._replies[name] = self._files_of(name)
             return self._replies.get(name) or None
 
+    def sent(self) -> frozenset[str]:
+        """Return the top-level names of the modules whose files workers have asked for."""
+        with self._lock:
+            return frozenset(self._replies)
+
+    def source_of(self, module: str) -> bytes:
+        """Return the text of an imported module, or b"" if it has none or has been edited."""
+        spec = _find(module)
+        return self._sources.get((spec and spec.origin) or "", (None, b""))[1]
+
     def edited(self) -> list[str]:
         """Return the imported modules that no worker gets, because their files have been edited."""
         with self._lock:

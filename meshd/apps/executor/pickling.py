@@ -82,6 +82,9 @@ class StoredValue:
 Need: TypeAlias = StoredValue | SharedArray
 """Something that must outlive a call: a value that it loads, or an array that it may write to."""
 
+Substitute: TypeAlias = Callable[[object], object]
+"""Returns the persistent id that takes the place of an object in a pickle, or None."""
+
 
 class Pickled(NamedTuple):
     """A pickle, and the stored values and shared arrays that occur in it."""
@@ -99,6 +102,23 @@ def pickled(value: object, new_pickler: Callable[..., CallPickler] | None = None
     """Pickle a function or its arguments for a worker, by default with a `CallPickler`."""
     file, pickler = _dump(value, None, new_pickler or CallPickler)
     return Pickled(file.getvalue(), (*pickler.needs.values(), *pickler.arrays))
+
+
+def for_variables(
+    new_pickler: Callable[..., CallPickler], substitute: Substitute | None
+) -> Callable[..., CallPickler]:
+    """Adapt a kind of pickler to the values of modules, whose functions keep their globals."""
+
+    def adapted(*arguments: Any) -> CallPickler:
+        pickler = new_pickler(*arguments)
+        pickler.imports_globals = True
+        pickler.refers_to_globals = False
+        if substitute is not None:
+            inner = pickler.persistent_id
+            pickler.persistent_id = lambda value: substitute(value) or inner(value)
+        return pickler
+
+    return adapted
 
 
 def pack_value(value: object) -> tuple[list[memoryview], tuple[StoredValue, ...], ScriptUses]:
@@ -189,7 +209,7 @@ class CallPickler(ScriptPickler):
             if is_wrapper and value.__globals__ is not self._script:
                 raise _DecoratorFound(value.__qualname__)
         if name := _sampler_name(value):
-            return _Named(name).__reduce__()
+            return Named(name).__reduce__()
         if str(type(value).__module__).startswith("multiprocessing."):
             return _reduce_shared_object(value)
         if issubclass(type(value), getattr(sys.modules.get("numpy"), "ndarray", ())):
@@ -197,7 +217,7 @@ class CallPickler(ScriptPickler):
         reduced = super().reducer_override(value)
         if reduced is NotImplemented and self.has_globals and _forwards_attributes(type(value)):
             parts = (*value.__reduce_ex__(self.proto), None, None, None)[:5]
-            return *parts, _Named(f"{PACKAGE}.state:restore")
+            return *parts, Named(f"{PACKAGE}.state:restore")
         return reduced
 
     def _reduce_array(self, array: Any) -> Any:
@@ -207,9 +227,9 @@ class CallPickler(ScriptPickler):
             return NotImplemented
         copy = Reduced(array.__reduce_ex__(self.proto))
         if self._is_storing:
-            return _Named(f"{PACKAGE}.shared_memory:read_only"), (copy,)
+            return Named(f"{PACKAGE}.shared_memory:read_only"), (copy,)
         self.arrays.append(shared)
-        return _Named(f"{PACKAGE}.shared_memory:track"), (shared.token, copy)
+        return Named(f"{PACKAGE}.shared_memory:track"), (shared.token, copy)
 
 
 def _forwards_attributes(kind: Any) -> bool:
@@ -237,7 +257,7 @@ def _reduce_shared_object(value: Any) -> Any:
         raise TypeError(f"{message}, which may be on another machine; return results instead")
     if kind.__name__ == "SharedMemory" or hasattr(kind, "_callmethod"):
         name = "SharedMemory" if kind.__name__ == "SharedMemory" else "Manager"
-        return _Named(f"{PACKAGE}.shared_memory:attach"), (name, *value.__reduce__())
+        return Named(f"{PACKAGE}.shared_memory:attach"), (name, *value.__reduce__())
     return NotImplemented
 
 
@@ -269,7 +289,7 @@ def _sampler_name(value: object) -> str:
 
 
 @dataclass(frozen=True, eq=False)
-class _Named:
+class Named:
     """An object that is unpickled as the object of this name, which the caller cannot import."""
 
     name: str

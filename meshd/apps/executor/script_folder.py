@@ -8,7 +8,6 @@ is replaced only if the caller has not changed it since the call was submitted.
 from __future__ import annotations
 
 import errno
-import fnmatch
 import itertools
 import os
 import shutil
@@ -23,7 +22,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from meshd.apps.executor.worker.frames import FROM_JOB, FileChange
+from meshd.apps.executor.lacked_paths import lookup_error
+from meshd.apps.executor.worker.frames import FROM_JOB, FileChange, Lookup
 
 FORWARDED_BYTES_MAX = 64 << 20
 """Total size of the files of other workers' calls that one worker holds."""
@@ -100,6 +100,17 @@ class WorkerFiles:
     versions: dict[str, str] = field(default_factory=dict)
     sizes: dict[str, int] = field(default_factory=dict)
     """The size of each file that has been forwarded to the worker."""
+    lookups: dict[int | None, list[Lookup]] = field(default_factory=dict)
+    """The lookups of each unanswered call."""
+    lost: dict[int | None, OSError] = field(default_factory=dict)
+    """The error of each unanswered call that has saved a file in vain."""
+    lasting_error: Exception | None = None
+    """The reason why all calls must fail, which is that an import has lacked something."""
+
+    @property
+    def has_news(self) -> bool:
+        """Whether any answer needs a commit."""
+        return bool(self.staged or self.lookups or self.lost or self.lasting_error)
 
     def on_saved(self, number: int | None, change: FileChange) -> None:
         """Assign the contents that have arrived to a change of a call."""
@@ -196,16 +207,34 @@ class ScriptFolder:
             staged.error = error
             staged.discard()
 
-    def commit(self, worker: WorkerFiles, number: int | None, since: FolderMark) -> OSError | None:
-        """Apply the changes of a call, and return the error of the first that has failed."""
-        failure = None
+    def _check(
+        self, worker: WorkerFiles, number: int | None, since: FolderMark
+    ) -> Exception | None:
+        """Return an error if a call has looked in vain for something that the caller had."""
+
+        def is_new(name: str) -> bool:
+            if name.startswith("/"):  # A call may wait for a file in a folder that its node shares.
+                return (_signature(name) or (0,))[-1] > since.file_time
+            return name in self._saved or name in self._folders
+
+        failure = worker.lasting_error
+        for lookup in worker.lookups.pop(number, ()):
+            error = lookup_error(lookup, self.root, is_new)
+            failure = failure or error
+            if lookup.is_lasting:
+                worker.lasting_error = worker.lasting_error or error
+        return failure
+
+    def commit(
+        self, worker: WorkerFiles, number: int | None, since: FolderMark
+    ) -> Exception | None:
+        """Apply the changes of a call, and return the first reason for which it must fail."""
+        lost = worker.lost.pop(number, None)
+        failure = self._check(worker, number, since) or lost
         for change, staged in worker.staged.pop(number, ()):
             with self._lock:
                 try:
-                    if change.kind in ("miss", "list"):
-                        fault = self._lacked(change)
-                    else:
-                        fault = self._apply(worker, change, staged, since)
+                    fault = self._apply(worker, change, staged, since)
                     failure = failure or fault
                 except OSError as error:
                     message = f"a call's file cannot be saved in {self.root}: {error.strerror}"
@@ -214,23 +243,6 @@ class ScriptFolder:
                     staged.discard()
                     worker.committed += 1
         return failure
-
-    def _lacked(self, search: FileChange) -> OSError | None:
-        """Return an error if a call has searched in vain for a file that the caller had."""
-        names = [search.path]
-        with suppress(OSError):
-            if search.kind == "list":
-                folder = self._inside(search.path) if search.path else self.root
-                absent = {each.name for each in folder.iterdir()} - {*search.base.split("/")}
-                found = fnmatch.filter(absent, search.version)
-                # Hidden files are never meant, and modules travel in another way.
-                found = [name for name in found if name[0] != "." and not name.endswith(".py")]
-                names = [str(Path(search.path, name)) for name in sorted(found)]
-            for name in names:
-                if name not in self._saved and self._inside(name).is_file():
-                    message = "a call looked for a file that workers lack; name it in `files`"
-                    return OSError(errno.ENOENT, message, name)
-        return None
 
     def _inside(self, name: str) -> Path:
         """Return the real path of a file, or raise OSError if it is not below the folder."""

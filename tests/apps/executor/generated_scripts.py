@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import multiprocessing
+import os
 import re
 import sys
 import traceback
@@ -119,6 +120,9 @@ def run_script(script: Path, output: Path, home: Path | None) -> None:
         mesh.wait(job)
         return mesh.values(job)
 
+    os.chdir(script.parent)
+    sys.path.insert(0, str(script.parent))
+    sys.dont_write_bytecode = False  # Otherwise a changed constant of a new file counts as an edit.
     main = sys.modules["__main__"] = ModuleType("__main__")
     vars(main).update(open_pool=open_pool, run_job=run_job)
     with output.open("w", buffering=1) as file, redirect_stdout(file):

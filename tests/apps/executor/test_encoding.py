@@ -24,7 +24,6 @@ from meshd.apps.executor.fetches import FetchSplitter
 from meshd.apps.executor.pickling import FunctionCache, pack_value, pickled
 from meshd.apps.executor.worker import batch
 from meshd.apps.executor.worker.frames import FrameKind, FrameReader, raw_frame
-from meshd.apps.executor.worker.importer import CopyImporter
 from meshd.apps.executor.worker.results import failure_of
 from meshd.apps.executor.worker.state import NAMESPACES_MAX, SWEEP_BYTES, ScriptState, StoredValues
 from meshd.client import Limits, Placement, RemoteError
@@ -79,25 +78,15 @@ def test_calls_do_not_replay_a_global_random_generator() -> None:
     assert copies(Random(1).random) == {Random(1).random()}
 
 
-def test_a_job_keeps_each_result_of_a_function_that_reuses_its_buffer(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_a_job_keeps_each_result_of_a_function_that_reuses_its_buffer(tmp_path: Path) -> None:
     buffer = [0]
 
     def fill(item: int) -> list[int]:
         buffer[0] = item
         return buffer
 
-    monkeypatch.chdir(tmp_path)
-    for name in ("in", "out"):
-        Path(name).mkdir()
-    Path("in/0").write_bytes(pickle.dumps([1, 2, 3]))
-    with monkeypatch.context() as patch:
-        patch.setattr(batch.os, "dup2", lambda *_: None)
-        patch.setattr(batch.SCRIPT, "install", lambda: None)
-        no_changes = pickled(({}, ({}, []), {}, [], {})).data
-        batch.main(pickled(fill).data, no_changes, CopyImporter({}.get))
-    assert values_in([Path("out/result").read_bytes()]) == [[1], [2], [3]]
+    batch._write(tmp_path / "result", batch._apply(fill, [1, 2, 3]), [])
+    assert values_in([(tmp_path / "result").read_bytes()]) == [[1], [2], [3]]
 
 
 def test_cached_pickle_follows_every_change_that_a_function_can_see(

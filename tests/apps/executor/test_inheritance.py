@@ -24,7 +24,7 @@ import joblib
 import numpy as np
 import pytest
 
-from meshd.apps.executor import inheritance, script_folder
+from meshd.apps.executor import environment, inheritance, script_folder
 from meshd.client import Mesh
 from meshd.client.executor import MeshExecutor, PoolWorker
 from tests.cli.conftest import meshd, up
@@ -150,8 +150,8 @@ def test_variables_are_found_without_the_c_library(monkeypatch: pytest.MonkeyPat
         raise OSError
 
     monkeypatch.setenv("SET_LATER", "1")
-    monkeypatch.setattr(inheritance.ctypes, "CDLL", missing)
-    assert "SET_LATER" in inheritance._assigned_variables()
+    monkeypatch.setattr(environment.ctypes, "CDLL", missing)
+    assert "SET_LATER" in environment._assigned_variables()
 
 
 def test_workers_follow_python_optimize() -> None:
@@ -358,7 +358,9 @@ class TestFolder:
         with pytest.raises(PermissionError, match="symbolic link"):
             worker.submit(save, "link", "text").result()
         worker.submit(os.symlink, "log", "made-link").result()
-        worker.submit(lambda: tempfile.mkstemp()[0] and Path.home().joinpath("x").touch()).result()
+        worker.submit(tempfile.mkstemp).result()
+        with pytest.raises(OSError, match="saved ~/x, which would be deleted"):
+            worker.submit(lambda: Path.home().joinpath("x").touch()).result()
         assert not [*seen.iterdir(), *Path().glob("made-link"), *Path().glob(".*")]
         assert "made-link, which a call has saved, stays" in caplog.text
         for name in ("../up", str(seen / "absolute"), "plots/../log"):
@@ -370,8 +372,8 @@ class TestFolder:
     ) -> None:
         pool.submit(save, str(seen / "shared"), "text").result()
         assert not caplog.messages
-        next(iter(pool._session.links.values()))._check_shared(str(seen / "absent"), 1)
-        assert "absent, which stays on ann" in caplog.text
+        next(iter(pool._session.links.values()))._check_shared(0, "/srv/absent", 1)
+        assert "/srv/absent, which stays on ann" in caplog.text
 
     def test_full_disk_fails_the_call_and_keeps_the_old_file(self, pool: MeshExecutor) -> None:
         pool.submit(save, "large", "old").result()

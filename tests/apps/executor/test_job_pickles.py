@@ -177,7 +177,7 @@ def test_instances_return_with_the_callers_own_classes_even_if_those_look_alike(
 @pytest.mark.long
 def test_jobs_with_equal_classes_each_return_their_own_until_forgotten(monkeypatch) -> None:
     # Otherwise each job would parse and carry the whole package of tests.
-    monkeypatch.setattr("meshd.client.function_job._modules_of", lambda _: {})
+    monkeypatch.setattr("meshd.client.function_job._modules_of", lambda *_: {})
     classes = {id: type("Row", (), {}) for id in ("first", "second")}
     for id, cls in classes.items():
         built = build_function_job(Job(function=type, items=[cls()]), Path())

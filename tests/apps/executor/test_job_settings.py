@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import decimal
 import importlib
+import io
 import sys
+import zipfile
+from pathlib import Path
 
 import pytest
 
-from meshd.apps.executor import changed_variables, job_settings
+from meshd.apps.executor import fresh_import, job_settings, snapshot
+from meshd.client import Job
+from meshd.client.function_job import build_function_job
 from tests.apps.executor.keyed_scripts import keys_of
 
 pytestmark = pytest.mark.long
@@ -30,6 +35,14 @@ def model(tmp_path, monkeypatch):
     del sys.modules["swept"]
 
 
+def carried(function):
+    """Return the pickled settings that a job with a function carries."""
+    built = build_function_job(Job(function=function, items=[1]), Path())
+    application = built.blobs.blobs[built.spec["files"][-1]["cid"]]
+    with zipfile.ZipFile(io.BytesIO(b"".join(application.chunks()))) as archive:
+        return archive.read("settings.pickle")
+
+
 def test_changed_variable_has_its_whole_value_in_the_key(model):
     keys = []
     for model.GAIN in (2, [0] * 200 + [1], [0] * 200 + [2], 2):
@@ -39,23 +52,34 @@ def test_changed_variable_has_its_whole_value_in_the_key(model):
 
 def test_what_an_import_changes_is_no_setting(model, monkeypatch):
     keys = keys_of(model.scale, [10])
-    monkeypatch.setattr(job_settings, "suspect_variables", lambda *_: {})
+    unchanged = fresh_import.FreshImport(set(), has_read_secrets=False)
+    monkeypatch.setattr(job_settings, "compare_with_fresh_import", lambda *_: unchanged)
     assert keys_of(model.scale, [10]) == keys
 
 
 def test_variable_counts_as_changed_if_the_import_times_out(model, monkeypatch):
     keys = keys_of(model.scale, [10])
-    job_settings._fresh_fingerprints.cache_clear()
-    monkeypatch.setattr(job_settings, "IMPORT_TIMEOUT_S", 0)
+    fresh_import._rehearse.cache_clear()
+    monkeypatch.setattr(fresh_import, "IMPORT_TIMEOUT_S", 0)
     assert keys_of(model.scale, [10]) != keys
+    fresh_import._rehearse.cache_clear()
 
 
 def test_value_beyond_the_limit_is_replaced_by_the_reason(model, monkeypatch):
-    monkeypatch.setattr(changed_variables, "VALUE_BYTES_MAX", 1 << 20)
-    model.GAIN = bytes(1 << 20)
-    assert changed_variables.sent_value("swept", "GAIN", bytes) == model.GAIN
-    model.GAIN += b"x"
-    assert changed_variables.sent_value("swept", "GAIN", bytes) == "it exceeds 1 MiB"
+    monkeypatch.setattr(snapshot, "VALUE_BYTES_MAX", 1 << 20)
+    model.GAIN = b"x" * ((1 << 20) - 100)
+    assert model.GAIN in carried(model.scale)
+    model.GAIN += b"x" * 101
+    settings = carried(model.scale)
+    assert b"it exceeds 1 MiB" in settings and len(settings) < 10_000
+
+
+@pytest.mark.parametrize("value", ["hunter-22", {"url": "db://me:hunter-22@host"}])
+def test_value_from_the_environment_is_not_carried(model, monkeypatch, value):
+    monkeypatch.setenv("SWEPT_PASSWORD", "hunter-22")
+    model.GAIN = value
+    settings = carried(model.scale)
+    assert b"hunter-22" not in settings and b"SWEPT_PASSWORD" in settings
 
 
 def test_options_of_a_library_count_only_if_the_job_names_it():

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.apps.executor import generated_scripts
+from tests.apps.executor.generated_projects import project_of
 from tests.apps.executor.generated_scripts import run_script, script_of
 from tests.cli.conftest import meshd, up
 from tests.patience import HUNG_S
@@ -60,6 +61,19 @@ def test_script_prints_the_same_as_under_a_process_pool(
     expected = printed(script_of(seed), tmp_path, None)
     assert expected and "Traceback (most recent call last):" not in expected
     assert printed(script_of(seed), tmp_path, home) == expected
+
+
+@pytest.mark.parametrize("seed", [*range(SEEDS), *MORE_SEEDS])
+def test_changed_modules_give_the_answers_of_a_process_pool(
+    seed: int, home: Path, tmp_path: Path
+) -> None:
+    files = project_of(seed)
+    (tmp_path / "pack").mkdir()
+    for name, source in files.items():
+        (tmp_path / name).write_text(source)
+    expected = printed(files["script.py"], tmp_path, None)
+    assert expected and "Traceback (most recent call last):" not in expected
+    assert printed(files["script.py"], tmp_path, home) == expected
 
 
 BEYOND_A_POOL = """
@@ -145,3 +159,54 @@ def test_deferred_annotations_travel(home: Path, tmp_path: Path) -> None:
     expected = printed(DEFERRED_ANNOTATIONS, tmp_path, None)
     assert len(expected) == 2
     assert printed(DEFERRED_ANNOTATIONS, tmp_path, home) == expected
+
+
+NEWER_PYTHON = """
+import concurrent.futures, msgspec, typing
+from collections.abc import Callable
+type Vector = list[float]
+type Tree[T: (int, str), *Ts, **P] = T | list[Tree[T, *Ts, P]] | Callable[P, tuple[*Ts]]
+type Sized[T: Vector = Vector] = dict[str, T]
+type Unknown = absent.Table
+class Shape(msgspec.Struct, tag=True, rename="camel", frozen=True, order=True):
+    side_count: int
+    corners: Vector = []
+    def __post_init__(self):
+        if self.side_count < 0: raise ValueError("too few")
+    def area(self): return self.side_count * SIDE
+class Solid(Shape, kw_only=True, omit_defaults=True):
+    inner: Solid | None = None
+    mass: float
+class Box[T](msgspec.Struct, array_like=True):
+    item: T
+SIDE = 2
+def square(number): return number * number
+def apply[**P, *Ts](function: Callable[P, int], tree: Tree, sized: Sized, _: Unknown): return 1
+def work(solid: Solid) -> Vector:
+    with concurrent.futures.ProcessPoolExecutor(2, *CONTEXT) as pool:
+        total = sum(pool.map(square, range(10)))
+    text = msgspec.json.encode([solid, Box(solid)])
+    try:
+        msgspec.convert({"sideCount": -1, "mass": 1}, Solid)
+    except msgspec.ValidationError as error:
+        text += str(error).encode()
+    decoded = msgspec.json.decode(msgspec.json.encode(solid), type=Shape | Solid)
+    first = Tree.__type_params__[0]
+    aliases = [Tree.__value__, first.__constraints__, first in typing.get_args(Tree.__value__)]
+    aliases += [Sized.__type_params__[0].__bound__, Sized.__type_params__[0].__default__]
+    aliases += [apply(0, 0, 0, 0)]
+    return total, text, decoded, decoded.area(), str(aliases), Shape(1) < Shape(2)
+solid = Solid(3, [1.5], inner=Solid(4, mass=1.0), mass=2.0)
+with open_pool(None) as pool:
+    result = pool.submit(work, solid).result()
+    print(result, type(result[2]) is Solid)
+print(run_job(work, [solid]))
+"""
+"""A script with type aliases, structs, and a process pool inside a call."""
+
+
+def test_aliases_structs_and_inner_pools_work(home: Path, tmp_path: Path) -> None:
+    forks = "import multiprocessing\nCONTEXT = [multiprocessing.get_context('fork')]"
+    expected = printed(forks + NEWER_PYTHON, tmp_path, None)
+    assert len(expected) == 2 and "285" in expected[0] and "too few" in expected[0]
+    assert printed("CONTEXT = []" + NEWER_PYTHON, tmp_path, home) == expected

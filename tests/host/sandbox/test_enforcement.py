@@ -82,7 +82,7 @@ def test_python_workers_fork_in_place_of_a_fork_server(monkeypatch, default, use
     context = multiprocessing.context._default_context
     monkeypatch.setattr(context, "_default_context", multiprocessing.get_context(default))
     monkeypatch.setattr(context, "_actual_context", None)
-    start_method.fork_if_sockets_are_denied()
+    start_method.fork_by_default()
     assert multiprocessing.get_start_method() == used
 
 

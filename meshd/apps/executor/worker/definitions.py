@@ -22,6 +22,7 @@ from types import BuiltinFunctionType, CellType, CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from .state import SCRIPT, VALUES, native_method, set_variable, variables_of
+from .structs import struct_body
 
 CODES_MAX = 256
 """Maximum number of code objects that are kept with their pickles, to save time on each call."""
@@ -254,17 +255,30 @@ def make_class(token: str, name: str, *header: Any) -> Any:
     return _define(token, name, _empty_class, *header)
 
 
-def _empty_class(metaclass: Any, name: str, bases: tuple[type, ...], body: dict[str, Any]) -> Any:
+def _empty_class(
+    metaclass: Any,
+    name: str,
+    bases: tuple[type, ...],
+    body: dict[str, Any],
+    struct: tuple[dict[str, Any], dict[str, Any]] | None = None,
+) -> Any:
     """Build a class without running the script's metaclasses and `__init_subclass__` methods.
 
     They ran when the script defined the class, and what they did travels with it. Those of imported
     modules run again, because they may register the class in their module.
+
+    Args:
+        struct: The result of `struct_header`.
     """
+    keywords = {}
+    if struct is not None:
+        body = {key: body[key] for key in body if key != "__slots__"} | struct_body(**struct[0])
+        keywords = struct[1]
     builder = next(each for each in metaclass.__mro__ if _must_run(each))
     namespace = builder.__prepare__(name, bases)
     namespace.update(body)
     with _without_subclass_hooks(bases):
-        cls = builder.__new__(metaclass, name, bases, namespace)
+        cls = builder.__new__(metaclass, name, bases, namespace, **keywords)
     builder.__init__(cls, name, bases, namespace)
     return cls
 

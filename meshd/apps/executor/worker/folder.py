@@ -11,35 +11,21 @@ import os
 import select
 import stat
 import struct
-import tempfile
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from .frames import FILE_PART_BYTES, FROM_JOB, FileChange, FrameKind
+from .importer import HOLLOW
+from .lookups import READS, Lookups, is_read
 from .pipe import Pipe
-from .probes import is_called_by_user, watch_probes
-
-NOTICES_MAX = 100
-"""Maximum number of paths outside its folder that a worker reports."""
-
-MISSED_MAX = 65_536
-"""Maximum number of paths that a worker remembers as looked for in vain, oldest forgotten first."""
-
-HOLLOW: set[str] = set()
-"""The absolute paths of the caller's folders that exist on this worker without their files."""
-
-_PRIVATE = {"TMPDIR": ".meshd-t", "HOME": ".meshd-h"}
-"""The subfolders for temporary files and caches, which stay on the worker, by their variables."""
+from .stray_files import NAMINGS, StrayFiles, written_path
 
 _SYSTEM = ("/dev/", "/proc/", "/sys/")
 """The folders whose entries are not ordinary files."""
 
-_GLOBS = ("glob.glob", "pathlib.Path.glob", "pathlib.Path.rglob")
-"""The audit events that announce the pattern for which folders are about to be listed."""
-
-_AUDITED = frozenset({"open", "os.rename", "os.remove", "os.listdir", "os.scandir", *_GLOBS})
+_AUDITED = READS | NAMINGS | {"os.rename", "os.remove"}
 """The audit events that concern files."""
 
 _EVENT = struct.Struct("iIII")
@@ -102,10 +88,17 @@ class _Inotify:
 
 
 class WorkerFolder:
-    """The worker's working directory, which stands for the script's folder."""
+    """The worker's working directory, which stands for the script's folder.
 
-    def __init__(self, pipe: Pipe) -> None:
+    Args:
+        private: The temporary and the home folder, which stay on the worker.
+    """
+
+    def __init__(self, pipe: Pipe, lookups: Lookups, private: tuple[str, ...]) -> None:
         self._pipe = pipe
+        self._lookups = lookups
+        self._private_folders = private
+        self._strays = StrayFiles(private)
         self._root = str(Path.cwd()).rstrip("/")
         self._inotify = _Inotify()
         self._files: dict[str, _Known] = {}
@@ -116,14 +109,6 @@ class WorkerFolder:
         """The folders of a container image, if the worker's folder is that image's root."""
         self._replaced: set[str] = set()
         self._appending: set[str] = set()
-        self._missed: dict[str, None] = {}
-        """The paths that calls have looked for in vain, and which the caller may have."""
-        self._searches: dict[tuple[str, str, str, str], None] = {}
-        """The start of a `FileChange` for each file or folder that this call may have lacked."""
-        self._pattern = "*"
-        self._outside: dict[str, bool] = {}
-        """Whether each file that calls have written outside the folder has been reported."""
-        self._has_outside = False
         self._is_scanning = False
         self._sent = 0
         """The number of changes that have been sent."""
@@ -131,75 +116,36 @@ class WorkerFolder:
         self._name = os.urandom(8).hex()
 
     def install(self) -> None:
-        """Move the home and the temporary folder aside, and record the job's files."""
-        entries = list(Path.cwd().iterdir())
-        for variable, name in _PRIVATE.items():
-            if os.path.realpath(os.environ.get(variable, "/tmp")) == self._root:
-                Path(name).mkdir(exist_ok=True)
-                os.environ[variable] = f"{self._root}/{name}"
-                for entry in entries if variable == "HOME" else ():
-                    Path(name, entry.name).symlink_to(entry)
-            folder = os.path.realpath(os.environ.get(variable, "/tmp"))
+        """Record the job's files, and start to watch what calls look for and save."""
+        for folder in self._private_folders:
             if not self._root.startswith(folder):
                 self._private += (f"{folder}/",)
-        tempfile.tempdir = None
         if not self._root:
             own = {"in", "out", "files", *(entry.name for entry in Path("files").glob("*"))}
-            self._image = tuple(f"{x}/" for x in entries if x.is_dir() and x.name not in own)
+            folders = (each for each in Path.cwd().iterdir() if each.is_dir())
+            self._image = tuple(f"{each}/" for each in folders if each.name not in own)
         for path, status in list(self._differences(self._root)):
             if status is not None and stat.S_ISREG(status.st_mode):
                 self._remember(path, status, FROM_JOB)
-        watch_probes(self._note_search)
+        for folder in self._strays.folders:
+            self._inotify.watch(folder.rstrip("/"))
+        self._lookups.install()
 
     def audit(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Note how a call uses a path. This is the audit hook."""
         if event not in _AUDITED or self._is_scanning:
             return
-        if event in _GLOBS:
-            self._pattern = str(arguments[event != "glob.glob"]).rpartition("/")[2] or "*"
-            return
-        if event == "open" and not arguments[2] & (os.O_WRONLY | os.O_RDWR):
-            self._note_search(arguments[0])
-            return
-        if event in ("os.rename", "os.remove") and arguments[-1] != -1:  # It has a `dir_fd`.
-            return
-        with suppress(TypeError, ValueError, OSError):  # The argument may be a descriptor.
-            path = os.path.realpath(os.fsdecode(arguments[event == "os.rename"]))
-            if event in ("os.listdir", "os.scandir"):
-                self._note_listing(path, self._pattern if event == "os.scandir" else "*")
-            elif path.startswith(self._private) or "/__pycache__/" in path:
-                return
-            elif path.startswith(f"{self._root}/") and not path.startswith(self._image):
+        if event in NAMINGS:
+            self._strays.on_naming(arguments[0])
+        elif is_read(event, arguments):
+            self._lookups.audit(event, arguments)
+        elif path := written_path(event, arguments):
+            if path.startswith(f"{self._root}/") and not path.startswith(
+                self._private + self._image
+            ):
                 self._note_write(path, arguments[2] if event == "open" else os.O_TRUNC)
-            elif len(self._outside) < NOTICES_MAX:
-                self._outside.setdefault(path, False)
-                self._has_outside = True
-
-    def _note_listing(self, path: str, pattern: str) -> None:
-        """Report a folder that the user's code lists, in case the caller has more files in it."""
-        if self._pipe.is_inherited or (path not in HOLLOW and path.rstrip("/") != self._root):
-            return
-        if is_called_by_user():
-            entries = self._folders.get(path.rstrip("/"), ())
-            names = "/".join(entry.rpartition("/")[2] for entry in entries)
-            self._searches[self._relative(path), "list", names, pattern] = None
-        elif path in HOLLOW:
-            message = f"a library lists the folder {self._relative(path)}, whose files are not on"
-            self._pipe.send(FrameKind.WARNING, f"{message} the worker; name it in `files`")
-
-    def _note_search(self, name: Any) -> None:
-        """Report a missing file that a call wants to read, in case the caller has it."""
-        with suppress(TypeError, ValueError, OSError):  # The name may be a descriptor.
-            path = os.path.abspath(os.fsdecode(name))  # noqa: PTH100 (`Path` would be slower)
-            is_inside = path.startswith(f"{self._root}/") and not path.startswith(self._private)
-            if not is_inside or path in self._files:
-                return
-            if "/__pycache__/" in path or os.path.lexists(path) or self._pipe.is_inherited:
-                return
-            self._missed[path] = None
-            if len(self._missed) > MISSED_MAX:
-                del self._missed[next(iter(self._missed))]
-            self._searches[self._relative(path), "miss", "", ""] = None
+            else:
+                self._strays.on_write(path)
 
     def _note_write(self, path: str, flags: int) -> None:
         if flags & os.O_TRUNC:
@@ -210,42 +156,36 @@ class WorkerFolder:
             self._appending.discard(path)
 
     def is_quiet(self) -> bool:
-        """Return whether the folder is known not to have changed since it was last sent."""
-        return not self._searches and self._inotify.is_quiet()
+        """Return whether nothing is known to have happened since the changes were last sent."""
+        return not (self._lookups.has_news or self._strays.written) and self._inotify.is_quiet()
 
     def send_changes(self, number: int | None) -> None:
         """Send what has changed as the effects of a call, or of the initializer for None."""
-        self._pattern = "*"
-        if not self._has_outside and self.is_quiet():
-            return
-        if self._pipe.is_inherited:  # A forked child must leave the events to the worker.
-            return
-        if self._has_outside:
-            self._report_outside()
-        for search in list(self._searches):
-            del self._searches[search]
-            self._sent += 1
-            self._pipe.send(FrameKind.SAVED, (number, *search, 0))
-        paths = self._inotify.changed()
-        if paths == []:
+        if self.is_quiet() or self._pipe.is_inherited:  # A forked child leaves the events alone.
             return
         self._is_scanning = True
         try:
-            for changed in sorted(set(paths or [self._root])):
-                for path, status in list(self._differences(changed)):
-                    self._send(number, path, status)
+            self._send_findings(number)
+            paths = self._inotify.changed()
+            for changed in [self._root] if paths is None else sorted(set(paths)):
+                if f"{changed}/".startswith(f"{self._root}/"):
+                    for path, status in list(self._differences(changed)):
+                        self._send(number, path, status)
         finally:
             self._is_scanning = False
             self._replaced.clear()
 
-    def _report_outside(self) -> None:
-        self._has_outside = False
-        for path, is_reported in list(self._outside.items()):
-            if not is_reported:
-                del self._outside[path]
-                with suppress(OSError):  # The call has removed the file again.
-                    self._pipe.send(FrameKind.OUTSIDE, (path, Path(path).stat().st_ino))
-                    self._outside[path] = True
+    def _send_findings(self, number: int | None) -> None:
+        """Report what a call has looked for in vain, and what it has saved outside the folder."""
+        while self._lookups.hollow_listings:
+            name, _ = self._lookups.hollow_listings.popitem()
+            message = f"a library lists the folder {name}, whose files are not on the worker"
+            self._pipe.send(FrameKind.WARNING, f"{message}; name it in `files`")
+        for lookup in self._lookups.take():
+            self._pipe.send(FrameKind.LOOKUP, (number, *lookup))
+        for stray in self._strays.take():
+            if number is not None:  # What the initializer saves is meant for later calls.
+                self._pipe.send(FrameKind.OUTSIDE, (number, *stray))
 
     def _differences(self, path: str) -> Iterator[tuple[str, os.stat_result | None]]:
         """Yield each new or changed path at or below `path`, and with None each deleted one."""
@@ -311,8 +251,8 @@ class WorkerFolder:
         if not stat.S_ISREG(status.st_mode):
             raise OSError("only ordinary files and folders come back, and no symbolic links")
         # A call that had looked for the file would have built on it, had it been there.
-        is_unaware = known is None and path in self._missed
-        self._missed.pop(path, None)
+        is_unaware = known is None and path in self._lookups.missed
+        self._lookups.missed.pop(path, None)
         kind = "replace" if path in self._replaced and not is_unaware else "edit"
         has_grown = known is None or (known.inode == status.st_ino and known.size < status.st_size)
         with Path(path).open("rb") as file:

@@ -21,6 +21,9 @@ PACKAGE = "meshd_worker"
 NODE_VARIABLE = "MESHD_WORKER_NODE"
 """The environment variable in which a worker finds the name of its node."""
 
+INDEX_VARIABLE = "MESHD_WORKER_INDEX"
+"""The environment variable in which a worker finds its index."""
+
 PLAIN_TYPES = frozenset({int, float, bool, complex, type(None)})
 """The small immutable types whose values travel in a frame without a pickle of their own."""
 
@@ -62,13 +65,13 @@ class FrameKind(IntEnum):
     MODULES = 7
     """The top-level names of the caller's own modules."""
     SOURCE = 8
-    """The reply to `IMPORT`: the name, and its `ModuleReply` or `SentValue`."""
+    """The reply to `IMPORT`: its question, and the answer."""
     STOP = 9
     """The numbers of calls to interrupt, or to hand back if they have not started."""
     LOGGING = 10
     """The caller's `LogSettings`."""
     SETTINGS = 11
-    """The pickles of process settings by name, the environment to guard, and the `Changes`."""
+    """The pickles of process settings by name, the `EnvironmentRules`, and the `Variables`."""
     FILES = 12
     """The number of the worker's changes that the caller has handled, and a list of entries.
 
@@ -86,7 +89,7 @@ class FrameKind(IntEnum):
     OUTPUT = 20
     """The file descriptor, 1 or 2, and the bytes that a call has written to it."""
     IMPORT = 21
-    """The name of one of the caller's modules, or a `value_name`, that the worker needs."""
+    """A module's name, or else a snapshot's number, a method of `Caller` and its argument."""
     RECORD = 22
     """The attributes of a `logging.LogRecord`."""
     STATE = 23
@@ -100,9 +103,26 @@ class FrameKind(IntEnum):
     SAVED = 28
     """A call's number, or None for the initializer, followed by the fields of a `FileChange`."""
     OUTSIDE = 29
-    """The path and the inode of a file that a call has written outside the worker's folder."""
+    """A call's number, a file that it has saved elsewhere, and its inode if the file lasts."""
     SPLIT = 30
     """Pairs of a span's number and the number of calls that it keeps. The rest is a new span."""
+    LOOKUP = 31
+    """A call's number, or None for the initializer, followed by the fields of a `Lookup`."""
+
+
+class Lookup(NamedTuple):
+    """Something that a function has looked for on a worker, where its caller may have more."""
+
+    kind: str
+    """One of "miss" for a missing path, "list" for a folder, and "variable"."""
+    name: str
+    """The variable, or the path as the caller would spell it, which may start with "~/"."""
+    entries: str
+    """The names that the worker has in the folder, between slashes."""
+    pattern: str
+    """The pattern for which the folder was listed."""
+    is_lasting: bool
+    """Whether an import has looked, so that all later calls may depend on what it found."""
 
 
 class FileChange(NamedTuple):
@@ -111,9 +131,6 @@ class FileChange(NamedTuple):
     path: str
     kind: str
     """One of "replace", "append", "edit", "delete", "mkdir", "rmdir" and "discard".
-
-    The kind "miss" reports a file that the call has not found, and "list" a folder that it has
-    listed. `base` then has the folder's entries between slashes, and `version` the glob pattern.
 
     An edit is any write that is not known to have ignored the file's earlier contents.
     """

@@ -21,9 +21,11 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, TypeAlias
 
-from .folder import HOLLOW
 from .frames import FrameKind
 from .pipe import Pipe
+
+HOLLOW: set[str] = set()
+"""The absolute paths of the caller's folders that exist on this worker without their files."""
 
 ModuleFiles: TypeAlias = dict[str, tuple[str, bytes | None]]
 """The files of a top-level module or package, by their paths below a folder of `sys.path`.
@@ -36,15 +38,37 @@ ModuleReply: TypeAlias = ModuleFiles | str | None
 """A module's files, the reason why it must not be imported, or None if the caller lacks it."""
 
 
-class CopyImporter(importlib.abc.MetaPathFinder):
-    """The import hook for the caller's own modules, which take precedence over the node's."""
+def working_folders() -> tuple[str, ...]:
+    """Return this process's working directory, its temporary folder and its home."""
+    return tuple(os.path.realpath(each) for each in (".", tempfile.gettempdir(), str(Path.home())))
 
-    def __init__(self, fetch: Callable[[str], ModuleReply], names: Iterable[str] = ()) -> None:
+
+class CopyImporter(importlib.abc.MetaPathFinder):
+    """The import hook for the caller's own modules, which take precedence over the node's.
+
+    Args:
+        folder: The folder in which the copies are made, instead of the temporary folder.
+    """
+
+    def __init__(
+        self,
+        fetch: Callable[[str], ModuleReply],
+        names: Iterable[str] = (),
+        folder: str | None = None,
+    ) -> None:
         self.names = frozenset(names)
         """The top-level names of the modules and packages that the caller provides."""
         self.around_import: Callable[[str], AbstractContextManager[object]] = nullcontext
         """Takes a module's name, and returns the context in which the module is executed."""
+        self.refused: frozenset[str] = frozenset()
+        """The modules that must not be imported, because their variables may be out of date."""
+        self.depth = 0
+        """The number of the caller's modules that are being executed."""
         self._fetch = fetch
+        self._parent = folder
+        self._working_folders = working_folders()
+        self._callers_roots: dict[str, str] = {}
+        """The caller's folder from which each top-level module comes, by its name in the copy."""
         self._job_folder = Path.cwd()
         self._root = ""
         self._copied: set[str] = set()
@@ -56,6 +80,9 @@ class CopyImporter(importlib.abc.MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if fullname in self.refused:
+            message = f"the job lacks the variables of {fullname}, which its code does not name"
+            raise RuntimeError(f"{message}; import it in the job's function")
         if fullname in self.names and fullname not in self._copied:
             reply = self._fetch(fullname)
             if isinstance(reply, str):
@@ -73,6 +100,21 @@ class CopyImporter(importlib.abc.MetaPathFinder):
             return whole if whole is not None and whole.origin is None else spec
         return spec
 
+    def folders(self, root: str, callers: Sequence[str]) -> tuple[tuple[str, str], ...]:
+        """Return `Surroundings.folders`, given the caller's import root and `working_folders`."""
+        pairs = [(self._root or "/", root), *zip(self._working_folders, callers, strict=True)]
+        return tuple(sorted(pairs, key=lambda pair: -len(pair[0])))
+
+    def origins_of(self, path: str) -> list[str]:
+        """Return the caller's paths for which a path among the copies may stand."""
+        if not self._root or not f"{path}/".startswith(f"{self._root}/"):
+            return []
+        rest = path.removeprefix(self._root)
+        root = self._callers_roots.get(f"{rest}/".split("/")[1])
+        return [
+            each + rest for each in ([root] if root else sorted({*self._callers_roots.values()}))
+        ]
+
     def _copy(self, name: str, files: ModuleFiles) -> None:
         if not self._root:
             self._create_root()
@@ -87,13 +129,14 @@ class CopyImporter(importlib.abc.MetaPathFinder):
             else:
                 path.write_bytes(contents)
                 self._origins[str(path)] = origin
+                self._callers_roots[key.partition("/")[0]] = origin.removesuffix(f"/{key}")
         sys.path_importer_cache.pop(self._root, None)  # The finder has cached the folder's entries.
         self._copied.add(name)
 
     def _create_root(self) -> None:
         """Create the folder of the copies, in which the job's `files` appear beside the modules."""
         entries = list(self._job_folder.iterdir())
-        self._root = os.path.realpath(tempfile.mkdtemp(prefix=".modules-"))
+        self._root = os.path.realpath(tempfile.mkdtemp(prefix=".modules-", dir=self._parent))
         for entry in entries:
             # A link to the job's own temporary folder would make a cycle.
             if entry.suffix != ".py" and not Path(self._root).is_relative_to(entry.resolve()):
@@ -123,18 +166,18 @@ class CallerImporter(CopyImporter):
     def __init__(self, pipe: Pipe) -> None:
         super().__init__(self.request)
         self._pipe = pipe
-        self._replies: dict[str, queue.SimpleQueue[ModuleReply]] = {}
+        self._replies: dict[object, queue.SimpleQueue[Any]] = {}
 
-    def on_source(self, name: str, reply: ModuleReply) -> None:
+    def on_source(self, question: object, reply: object) -> None:
         """Pass the caller's reply to the thread that is importing the module."""
-        self._replies[name].put(reply)
+        self._replies[question].put(reply)
 
-    def request(self, name: str) -> Any:
-        """Return the caller's `ModuleReply` for a module, or its `SentValue` for a variable."""
+    def request(self, question: object) -> Any:
+        """Return the answer to a question of `FrameKind.IMPORT`, or None in a forked process."""
         if self._pipe.is_inherited:
             return None
-        replies = self._replies.setdefault(name, queue.SimpleQueue())
-        self._pipe.send(FrameKind.IMPORT, name)
+        replies = self._replies.setdefault(question, queue.SimpleQueue())
+        self._pipe.send(FrameKind.IMPORT, question)
         return replies.get()
 
 
@@ -148,7 +191,11 @@ class _CopyLoader(SourceFileLoader):
 
     def exec_module(self, module: ModuleType) -> None:
         with self._importer.around_import(self.name):
-            super().exec_module(module)
+            self._importer.depth += 1
+            try:
+                super().exec_module(module)
+            finally:
+                self._importer.depth -= 1
 
     def get_code(self, fullname: str) -> CodeType:
         text = importlib.util.decode_source(self.get_data(self.path))

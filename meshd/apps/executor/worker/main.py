@@ -17,23 +17,29 @@ import traceback
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import partial
-from typing import Any
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
 
+from .environment import GUARD, EnvironmentRules
 from .folder import WorkerFolder
 from .frames import FrameKind, FrameReader, Outcome, is_plain
 from .importer import CallerImporter
 from .inputs import RESULTS
 from .logs import RecordForwarder
+from .lookups import Lookups
 from .pipe import CapturedOutput, Pipe
+from .remote_caller import RemoteCaller, Variables
 from .results import failure_of, pickle_result
 from .settings import apply_settings
 from .shared_memory import COPIES, take_writes
 from .spans import RunningSpan, SpanItems, restored
-from .start_method import fork_if_sockets_are_denied
+from .start_method import fork_by_default
 from .state import SCRIPT, VALUES
 from .stopping import Interrupter
-from .variables import ChangedVariables, Changes, guard_environment
+from .stray_files import move_private_folders
+
+if TYPE_CHECKING:
+    from .variables import ChangedVariables
 
 WATCH_S = 0.05
 """Interval at which a running batch is checked, and its answers and output so far are sent."""
@@ -70,8 +76,6 @@ class CallRunner:
         folder: WorkerFolder,
     ) -> None:
         self._folder = folder
-        self._variables = ChangedVariables(importer.request, SCRIPT.loads_value)
-        importer.around_import = self._variables.importing
         self._refusals: dict[str, str] = {}
         """The message of each setting that has failed, and without which no call may run."""
         self._pipe = pipe
@@ -99,6 +103,12 @@ class CallRunner:
         self._interrupter = Interrupter()
         self._forwarder = RecordForwarder(pipe)
 
+    @cached_property
+    def _variables(self) -> ChangedVariables:
+        from .variables import ChangedVariables  # A script without modules saves compiling it.
+
+        return ChangedVariables(self._importer)
+
     # --- the main thread ------------------------------------------------------------------------
 
     def run(self) -> None:
@@ -118,16 +128,19 @@ class CallRunner:
     def _inherit(
         self,
         settings: dict[str, bytes | str],
-        environment: tuple[dict[str, str], list[str]],
-        changes: Changes,
+        environment: tuple[Any, ...],
+        variables: tuple[Any, ...],
     ) -> None:
-        guard_environment(*environment)
+        GUARD.install(EnvironmentRules(*environment))
         self._refusals = {name: why for name, why in self._refusals.items() if name not in settings}
         self._refusals |= apply_settings(settings)
         if warning := self._refusals.pop("signal handlers", ""):  # The signal ends the worker.
             self._pipe.send(FrameKind.WARNING, warning)
         try:
-            self._variables.receive(changes)
+            caller = RemoteCaller(self._importer.request, Variables(*variables))
+            outline = caller.outline()
+            if outline.imported or outline.libraries or not outline.is_final:
+                self._variables.receive(outline, caller)
         except Exception as error:  # noqa: BLE001 (imports and properties run the user's code)
             self._refusals["variables"] = f"a worker cannot repeat the script's changes: {error!r}"
 
@@ -370,17 +383,18 @@ def _load_arguments(pickles: bytes | list[bytes]) -> Any:
 
 def main() -> None:
     """Serve the caller on the socket that is this process's standard input."""
-    fork_if_sockets_are_denied()
+    fork_by_default()
     pipe = Pipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     log = os.dup(2)  # The job's log, whose end explains a crash.
-    folder = WorkerFolder(pipe)
+    private = move_private_folders()
+    importer = CallerImporter(pipe)
+    folder = WorkerFolder(pipe, Lookups(importer), private)
     folder.install()
     sys.addaudithook(folder.audit)
     outputs = [CapturedOutput(pipe, 1), CapturedOutput(pipe, 2)]
     for output in outputs:
         output.install()
-    importer = CallerImporter(pipe)
     sys.meta_path.insert(0, importer)
     SCRIPT.install()
     runner = CallRunner(pipe, outputs, importer, folder)

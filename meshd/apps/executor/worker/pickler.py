@@ -30,9 +30,11 @@ from typing import Any
 
 import cloudpickle
 
-from . import definitions, lazy_annotations
+from . import definitions, lazy_annotations, type_aliases
 from .frames import is_plain
+from .lazy_imports import LAZY_IMPORT, import_of, resolve_imports
 from .state import variables_of
+from .structs import struct_header
 
 CALLER_PACKAGE = "meshd.apps.executor.worker"
 """The name of this package in the caller."""
@@ -57,6 +59,9 @@ _LABELS = ("__name__", "__qualname__", "__module__", "__doc__", "__annotations__
 
 _HEAP_TYPE = 1 << 9
 """The bit of `type.__flags__` that marks a class that was created at run time."""
+
+_BUILDERS = {id(vars(definitions)): "definitions", id(vars(type_aliases)): "type_aliases"}
+"""The modules whose functions rebuild objects, by the ids of their globals."""
 
 _CELL_OWNERS: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
 """A function that holds each closure cell that has been sent, by the id of the cell."""
@@ -106,6 +111,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     By default it gets a copy of those that it uses, so that the other process needs no import.
     """
+    refers_to_globals = True
+    """Whether the other globals of such a module are then sent by name, as sentinels must be."""
 
     def __init__(
         self,
@@ -182,8 +189,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
     def _reduce_callable(self, function: Any) -> Any:
         if getattr(function, "__name__", "") == "__annotate__":
             return definitions.make_annotate, (lazy_annotations.values_of(function),)
-        if getattr(function, "__globals__", None) is vars(definitions):
-            return pkgutil.resolve_name, (f"{self._package}.definitions:{function.__name__}",)
+        if module := _BUILDERS.get(id(getattr(function, "__globals__", None))):
+            return pkgutil.resolve_name, (f"{self._package}.{module}:{function.__name__}",)
         if _is_importable(function):
             return NotImplemented
         name = self._name_of(function)
@@ -194,6 +201,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return self._reduce_function(function, name)
 
     def _reduce_function(self, function: FunctionType, name: str) -> Any:
+        if LAZY_IMPORT is not None:
+            resolve_imports(function)
         reduced = super().reducer_override(lazy_annotations.with_annotations(function))
         if reduced is NotImplemented:
             return reduced
@@ -202,6 +211,7 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         cells = function.__closure__ or ()
         closure = tuple(self._cell(cell, function, is_lasting) for cell in cells) or None
         used = slots["__globals__"]
+        used |= {k: _Step(*import_of(k, v)) for k, v in used.items() if type(v) is LAZY_IMPORT}
         module = sys.modules.get(function.__globals__.get("__name__", ""))
         if function.__globals__ is self._script:
             names = function.__globals__.get("__package__")
@@ -209,7 +219,8 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         elif self.imports_globals and getattr(module, "__dict__", None) is function.__globals__:
             names = _Step(vars, module)
             used = {}
-            self._imported |= {id(v): (module, key) for key, v in list(vars(module).items())}
+            if self.refers_to_globals:
+                self._imported |= {id(v): (module, key) for key, v in list(vars(module).items())}
         elif not is_lasting and not any(type(cell) is _Step for cell in closure or ()):
             return build, (code, names, None, None, closure), reduced[2], *rest
         contents = {
@@ -282,7 +293,9 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._lasting.update(map(id, methods.values()))
         steps = (_Methods(definitions.fill, cls, methods), _EndOfMethods())
         state = (*steps, data, _registered(cls), copyreg.dispatch_table.get(cls))
-        arguments = (token, name, type(cls), cls.__name__, cls.__bases__, body)
+        arguments: tuple[Any, ...] = (token, name, type(cls), cls.__name__, cls.__bases__, body)
+        if struct := struct_header(cls):
+            arguments += (struct,)
         return definitions.make_class, arguments, state, None, None, definitions.finish_class
 
     def _attributes(self, cls: type) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -329,6 +342,18 @@ class ScriptPickler(cloudpickle.Pickler):  # type: ignore[misc]
             return made
         return *made, dict(vars(member)), None, None, definitions.finish_member
 
+    # --- type aliases ---------------------------------------------------------------------------
+
+    def _reduce_alias(self, alias: Any) -> Any:
+        if _is_importable(alias):
+            return NotImplemented
+        parameters = _Step(type_aliases.parameters_of, alias)
+        self._imported |= {id(each): (parameters, each.__name__) for each in alias.__type_params__}
+        statement, values = type_aliases.describe_alias(alias)
+        parts: list[Any] = []
+        made = (type_aliases.make_alias, (statement, alias.__name__, alias.__module__, parts))
+        return *made, (parts, values), None, None, type_aliases.finish_alias
+
     # --- exceptions -----------------------------------------------------------------------------
 
     def _reduce_exception(self, error: BaseException) -> Any:
@@ -372,6 +397,13 @@ def _reduce_new_type(_: ScriptPickler, new_type: Any) -> Any:
     return typing.NewType, (new_type.__name__, new_type.__supertype__), vars(new_type)
 
 
+def _reduce_type_parameter(_: ScriptPickler, parameter: Any) -> Any:
+    """Reduce a `ParamSpec` or a `TypeVarTuple`, which `pickle` would look up by name."""
+    if _is_importable(parameter):
+        return NotImplemented
+    return type(parameter), (parameter.__name__,)
+
+
 def _reduce_forward_reference(_: ScriptPickler, reference: Any) -> Any:
     """Reduce a `typing.ForwardRef` to its text, without the namespaces that it has captured."""
     options = {"module": reference.__forward_module__, "is_class": reference.__forward_is_class__}
@@ -385,6 +417,9 @@ _REDUCERS: dict[int, Callable[[ScriptPickler, Any], Any]] = {
     id(functools.cached_property): _reduce_descriptor,
     id(functools.singledispatchmethod): _reduce_descriptor,
     id(typing.NewType): _reduce_new_type,
+    id(typing.TypeAliasType): ScriptPickler._reduce_alias,
+    id(typing.ParamSpec): _reduce_type_parameter,
+    id(typing.TypeVarTuple): _reduce_type_parameter,
     id(typing.ForwardRef): _reduce_forward_reference,
     id(type(dataclasses.MISSING)): lambda *_: (getattr, (dataclasses, "MISSING")),
 }
@@ -397,7 +432,8 @@ def _is_importable(definition: Any) -> bool:
     found: Any = None if module == "__main__" else sys.modules.get(module or "")
     if found is None:
         return False
-    for part in getattr(definition, "__qualname__", "").split("."):
+    name = getattr(definition, "__qualname__", None) or getattr(definition, "__name__", "")
+    for part in name.split("."):
         found = getattr(found, part, None)
     by_value = cloudpickle.list_registry_pickle_by_value()
     return found is definition and not (

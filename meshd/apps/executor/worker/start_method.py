@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-def fork_if_sockets_are_denied() -> None:
+def fork_by_default() -> None:
     """Make `fork` the default start method if `forkserver` is, which lacks this `__main__`."""
     import multiprocessing
 

@@ -1,294 +1,199 @@
-"""Gives the variables of imported modules the values that the script has given them.
+"""Gives the variables of the caller's modules the values that they have in the caller.
 
-The caller names each variable that may have changed, with a fingerprint. A worker fetches the value
-only if it imports the module and finds another fingerprint there.
+When a worker has imported a module, it compares each variable with the caller's fingerprint, and
+fetches only those that differ. A value may also differ because the worker's machine or environment
+does, as in `DEVICE = best_device()`. The worker keeps such a value if a fresh import on the
+caller's machine shows that the caller has not changed it.
 """
 
 from __future__ import annotations
 
-import copy
-import copyreg
-import itertools
-import os
 import sys
 import threading
-import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from contextvars import ContextVar
-from functools import reduce
 from importlib import import_module
-from pathlib import Path, PurePath
-from types import FunctionType, ModuleType
-from typing import Any, NoReturn, TypeAlias
+from typing import Any
 
-from .frames import PLAIN_TYPES
-from .state import variables_of
-
-PARTS_MAX = 100_000
-"""Maximum number of objects in a value that has a fingerprint. A larger one counts as changed."""
-
-UNKNOWN = 0
-"""The fingerprint of a value that is too large or fails to be read, which equals no other."""
-
-ABSENT = object()
-"""The placeholder for a variable that does not exist."""
-
-CONTAINERS = (dict, list, set)
-"""The types that can be changed in place, so that every module which has imported one sees it."""
-
-_SWITCHES: dict[str, str] = {}
-"""The environment variables that this worker has taken over from the script."""
-
-Change: TypeAlias = tuple[int, bool, str]
-"""A value's fingerprint, whether it was changed in place, and the name of its type or "".
-
-A worker keeps its own object of that type, such as a connection, if the caller's cannot be sent.
-"""
-
-Changes: TypeAlias = tuple[dict[tuple[str, str], Change], frozenset[str]]
-"""The changes by module and path, and the names of the own modules that the caller has imported."""
-
-SentValue: TypeAlias = bytes | str | dict[str, tuple[int, bytes | str]]
-"""A pickle, the reason why there is none, or either with a fingerprint for each key of a dict."""
-
-
-def variable_at(module: str, path: str) -> Any:
-    """Return a variable such as "Class.rate" of an imported module, or `ABSENT`."""
-    try:
-        holder, name = _place_of(module, path)
-        # Reading a static method through its class would unwrap it.
-        value = vars(holder).get(name, ABSENT) if isinstance(holder, type) else ABSENT
-        value = getattr(holder, name) if value is ABSENT else value
-        return value.get() if type(value) is ContextVar else value
-    except Exception:  # noqa: BLE001 (the variable is missing, or a property has failed)
-        return ABSENT
-
-
-def _place_of(module: str, path: str) -> tuple[Any, str]:
-    *holders, name = path.split(".")
-    return reduce(getattr, holders, sys.modules[module]), name
-
-
-def import_root(module: str) -> str:
-    """Return the folder from which a module's top-level package was imported, with a slash."""
-    file = Path(getattr(sys.modules.get(module), "__file__", None) or "/")
-    depth = module.count(".") + (file.stem == "__init__")
-    return f"{file.parents[depth]}/" if depth < len(file.parents) else "//"
-
-
-def fingerprint(value: object, module: str) -> int:
-    """Return a checksum of a module's value, which is the same for its copy on a worker."""
-    try:
-        summary = _Summary(import_root(module)).of(value)
-        return zlib.crc32(ascii(summary).encode()) + 1
-    except Exception:  # noqa: BLE001 (the value is too large, or the user's code has failed)
-        return UNKNOWN
-
-
-class _Summary:
-    """Turns a value into plain data, by the protocol of `pickle` as far as the value follows it."""
-
-    def __init__(self, root: str) -> None:
-        self._root = root
-        self._count = itertools.count(1)
-        self._open: set[int] = set()
-
-    def of(self, value: Any) -> object:
-        if next(self._count) > PARTS_MAX:
-            raise OverflowError
-        kind = type(value)
-        if kind in PLAIN_TYPES:
-            return value
-        if kind is str or isinstance(value, PurePath):
-            return kind.__name__, f"{value}/".removeprefix(self._root)
-        if kind in (bytes, bytearray):
-            return len(value), zlib.crc32(value)
-        if id(value) in self._open:
-            return "cycle"
-        self._open.add(id(value))
-        parts = [self.of(part) for part in _parts_of(value)]
-        self._open.remove(id(value))
-        return kind.__name__, sorted(parts, key=repr) if kind in (set, frozenset) else parts
-
-
-def _parts_of(value: Any) -> Any:
-    kind = type(value)
-    if kind in (list, tuple, set, frozenset):
-        return value
-    if kind is dict:
-        return itertools.chain.from_iterable(value.items())
-    if kind in (staticmethod, classmethod, property):
-        return (value.fget if kind is property else value.__func__,)
-    if kind is FunctionType:
-        cells = [variables_of(cell) for cell in value.__closure__ or ()]
-        code = value.__code__
-        return value.__module__, code.co_qualname, code.co_firstlineno, value.__defaults__, cells
-    if issubclass(kind, type | ModuleType):
-        return getattr(value, "__module__", ""), value.__name__
-    try:
-        reducer = copyreg.dispatch_table.get(kind)
-        reduced = reducer(value) if reducer else value.__reduce_ex__(4)
-    except Exception:  # noqa: BLE001 (only the type of a lock or a connection is compared)
-        return ()
-    if isinstance(reduced, str):
-        return (reduced,)
-    return *reduced[:3], *(list(items or ()) for items in reduced[3:5])
-
-
-class UnsentValue:
-    """Stands for a value that could not be sent, and raises an error when it is used."""
-
-    def __init__(self, message: str) -> None:
-        vars(self)["_message"] = message
-
-    def _refuse(self, *_: object, **__: object) -> NoReturn:
-        raise RuntimeError(vars(self)["_message"])
-
-    __getattr__ = __setattr__ = __call__ = __bool__ = __len__ = __iter__ = __contains__ = _refuse
-    __getitem__ = __setitem__ = __enter__ = __exit__ = __eq__ = __hash__ = __repr__ = _refuse
-    __reduce_ex__ = __index__ = __add__ = __radd__ = __mul__ = __rmul__ = _refuse
+from .comparison import Comparison, Counterparts
+from .environment import GUARD
+from .fingerprints import Fingerprint, Surroundings
+from .importer import CopyImporter
+from .lazy_imports import LAZY_IMPORT, resolved
+from .manifests import Caller, Key, Manifest, ManifestEntry, SnapshotOutline
+from .places import ModulePlaces, VariablePlace, library_place
 
 
 class ChangedVariables:
-    """Applies the caller's changes to each module, once the import that has loaded it is over.
+    """Applies the caller's values to each module, once the import that has loaded it is over."""
 
-    Args:
-        fetch: Returns the `SentValue` of a name that `value_name` has made.
-        load: Unpickles a value.
-    """
-
-    def __init__(self, fetch: Callable[[str], Any], load: Callable[[bytes], Any]) -> None:
-        self._fetch = fetch
-        self._load = load
-        self._pending: dict[tuple[str, str], Change] = {}
-        self._imported_by_caller: frozenset[str] = frozenset()
-        self._applied: set[tuple[str, str]] = set()
-        self._globals: dict[str, dict[str, object]] = {}
-        """The globals of each own module as its import and the caller have left them."""
-        self._last: dict[tuple[str, str], object] = {}
-        """The other variables as they were left."""
+    def __init__(self, importer: CopyImporter) -> None:
+        self._importer = importer
+        importer.around_import = self._importing
+        self._caller: Caller
+        self._outline = SnapshotOutline()
+        self.known = Counterparts()
+        self._compared: set[str] = set()
+        """The modules that have been compared."""
+        self._left: dict[Key, object] = {}
+        """The value in which the import or the caller has left each variable."""
+        self._unknown: dict[str, dict[str, bytes]] = {}
+        """The first fingerprints of the modules that an initializer imports before the caller."""
+        self._has_applied = False
         self._thread = threading.local()
 
-    def receive(self, changes: Changes) -> None:
-        """Take over further changes. The libraries among their modules are imported at once."""
-        self._pending |= changes[0]
-        self._imported_by_caller = changes[1]
-        for module in sorted({module for module, _ in changes[0]} - changes[1]):
+    def receive(self, outline: SnapshotOutline, caller: Caller) -> None:
+        """Take over the caller's present values, for the modules that are loaded now or later."""
+        self._outline = outline._replace(imported=dict.fromkeys(outline.imported))
+        self._caller = caller
+        for library in outline.libraries:
             with suppress(ImportError):  # No call can depend on a library that the worker lacks.
-                import_module(module)
-        with self.importing(""):
-            pass
+                import_module(library)
+        with self._collecting() as modules:
+            modules += (*outline.libraries, *outline.imported)
 
     @contextmanager
-    def importing(self, module: str) -> Iterator[None]:
+    def _importing(self, module: str) -> Iterator[None]:
         """Enclose the execution of one of the caller's own modules."""
-        if hasattr(self._thread, "modules"):
+        if module not in self._outline.imported:  # After a fork, it would see the changes too.
+            yield
+            if not self._outline.is_final:
+                self._unknown[module] = self._marks(ModulePlaces(module, self._outline.own))
+        elif hasattr(self._thread, "modules"):
+            yield
             self._thread.modules.append(module)
-            yield
-            return
-        modules = self._thread.modules = [module]
-        values = {key: variable_at(*key) for key in list(self._applied)}
-        before = {k: copy.copy(v) if type(v) in CONTAINERS else v for k, v in values.items()}
-        failed = module
+        else:
+            with self._collecting() as modules:
+                yield
+                modules.append(module)
+
+    @contextmanager
+    def _collecting(self) -> Iterator[list[str]]:
+        """Collect the modules that a block imports, and then bring them up to date.
+
+        The caller's values already include what its own imports have registered in other modules,
+        so the effects of the block on the modules that were compared before are undone.
+        """
+        self._thread.modules = modules = list[str]()
+        before = [(place, place.read()) for place in list(self.known.places.values())]
+        entries = list(self.known.entries.items())
+        intact = self._equal(key for key, entry in entries if entry.is_rechecked)
+        reads = GUARD.given_reads
         try:
-            yield
-            failed = ""
+            yield modules
         finally:
             try:
-                # The caller's values already include what its own imports have registered in them.
-                for key, value in before.items() if self._imported_by_caller >= {*modules} else ():
-                    _assign(*key, value, in_place=True)
-                self._apply_pending(failed)
-                for name in filter(sys.modules.__contains__, modules):
-                    self._globals[name] = dict(vars(sys.modules[name]))
+                while True:
+                    manifests = self._manifests_with_imports(modules)
+                    for place, value in before:
+                        if place.read() is not value:
+                            place.assign(value)
+                    stale = sorted(intact - self._equal(intact), key=str)
+                    self._update(manifests, stale, has_read_env=GUARD.given_reads > reads)
+                    if not modules:  # Otherwise a value's pickle has imported further ones.
+                        break
+                    before.clear()
+                    intact.clear()
             finally:
                 del self._thread.modules
 
-    def _apply_pending(self, failed: str) -> None:
-        """Change the modules that are loaded, including those that a value's pickle imports."""
-        while due := [k for k in list(self._pending) if k[0] in sys.modules and k[0] != failed]:
-            for key in due:
-                if change := self._pending.get(key):
-                    self._apply(*key, change)
-                    self._pending.pop(key, None)
+    def _equal(self, keys: Iterable[Key]) -> set[Key]:
+        return set(filter(Comparison(self.known, self._surroundings).is_equal, keys))
 
-    def _apply(self, module: str, path: str, change: Change) -> None:
-        mark, in_place, kind = change
-        own = variable_at(module, path)
-        last = self._last.get((module, path), self._globals.get(module, {}).get(path, own))
-        if last is not own and type(last) is not ContextVar:
-            return  # The initializer has assigned it, as it would after a fork.
-        if mark == UNKNOWN or mark != fingerprint(own, module):
-            sent = self._fetch(value_name(module, path, mark))
-            value = self._value_of(sent, own, module, f"{module}.{path}")
-            if type(value) is not UnsentValue or type(own).__name__ != kind:
-                _assign(module, path, value, in_place=in_place)
-                self._applied.add((module, path))
-        if module in self._imported_by_caller and "." not in path:
-            self._globals.get(module, {})[path] = vars(sys.modules[module]).get(path)
+    def _surroundings(self, root: str) -> Surroundings:
+        return Surroundings(self._outline.own, self._importer.folders(root, self._outline.folders))
+
+    def _marks(self, places: ModulePlaces) -> dict[str, bytes]:
+        world = self._surroundings("")
+        return {path: Fingerprint(world).of(value).mark for path, value in places.values.items()}
+
+    def _manifests_with_imports(self, modules: list[str]) -> dict[str, Manifest]:
+        """Empty a list of modules, and import the further ones to which their values refer."""
+        manifests: dict[str, Manifest] = {}
+        while loaded := [name for name in modules if name in sys.modules]:
+            modules.clear()
+            manifests |= self._caller.manifests(loaded)
+            entries = (fields for name in loaded for fields in manifests[name].values())
+            for name in sorted({name for x in entries for name in ManifestEntry(*x).modules}):
+                if name not in sys.modules:
+                    with suppress(Exception):  # The value that needs the module then fails.
+                        import_module(name)
+        modules.clear()
+        return manifests
+
+    def _update(
+        self, manifests: dict[str, Manifest], stale: list[Key], *, has_read_env: bool
+    ) -> None:
+        """Compare new modules, changed entries and stale values, and apply the differences."""
+        known = self.known
+        comparison = Comparison(known, self._surroundings)
+        news = {
+            key: entry
+            for manifest in manifests.values()
+            for key, fields in manifest.items()
+            if known.entries.get(key) != (entry := ManifestEntry(*fields))
+        }
+        known.entries |= news
+        for key in (*stale, *(key for key in news if key in known.objects)):
+            comparison.compare(key)
+        is_first = self._compared.isdisjoint(manifests)
+        due = set(comparison.differing)
+        for module, manifest in manifests.items():
+            self._compare_module(module, manifest, news, comparison)
+        # An import after a change may have copied the changed value, unlike the caller's import.
+        may_keep = has_read_env or not (self._has_applied or self._outline.is_same_machine)
+        doubtful = [key for key in comparison.differing if key not in due]
+        if doubtful and is_first and may_keep:
+            changed = set(self._caller.changed(doubtful))
+            comparison.keep(key for key in doubtful if key not in changed)
+        self._has_applied |= comparison.apply(self._caller)
+        for key in comparison.differing.keys() & known.places.keys():
+            self._left[key] = known.places[key].read()
+
+    def _compare_module(
+        self,
+        module: str,
+        manifest: Manifest,
+        news: dict[Key, ManifestEntry],
+        comparison: Comparison,
+    ) -> None:
+        known = self.known
+        replaced: tuple[str, ...] = ()
+        for path, place in self._variables_to_compare(module, manifest, news):
+            key = (module, path)
+            value = place.read()
+            # A definition travels whole. What the initializer has assigned stays, as after a fork.
+            if path.startswith(replaced) or self._left.get(key, value) is not value:
+                continue
+            if key not in manifest:
+                known.entries.pop(key, None)
+            elif not known.entries[key].mark:
+                continue
+            elif type(value) is LAZY_IMPORT:
+                place.assign(value := resolved(value))
+            known.places[key] = place
+            self._left[key] = value
+            if not comparison.compare(key):
+                replaced += (f"{path}.",)
+
+    def _variables_to_compare(
+        self, module: str, manifest: Manifest, news: dict[Key, ManifestEntry]
+    ) -> Iterator[tuple[str, VariablePlace]]:
+        """Yield the variables whose entries are new, and then those that the caller lacks."""
+        paths = [key[1] for key in manifest if not isinstance(key, int) and key in news]
+        places: Iterable[Any]
+        if module in self._outline.libraries:
+            places = (library_place(module, path) for path in paths)
         else:
-            self._last[module, path] = variable_at(module, path)
-
-    def _value_of(self, sent: SentValue | None, own: Any, module: str, name: str) -> object:
-        if isinstance(sent, dict):
-            entries = {}
-            for key, (mark, data) in sent.items():
-                entry = own.get(key, ABSENT) if type(own) is dict else ABSENT
-                if mark == UNKNOWN or mark != fingerprint(entry, module):
-                    entry = self._value_of(data, entry, module, f"{name}[{key!r}]")
-                entries[key] = entry
-            return entries
-        try:
-            if isinstance(sent, bytes):
-                return self._load(sent)
-        except Exception as error:  # noqa: BLE001 (unpickling runs the user's code)
-            sent = f"{type(error).__name__}: {error}"
-        return UnsentValue(
-            f"the script has changed {name}, but its value cannot be sent to a worker ({sent}); "
-            "assign it in an initializer, or in the function of a job"
-        )
-
-
-def value_name(module: str, path: str, mark: int) -> str:
-    """Return the name by which a worker asks for a value, which no module can have."""
-    return f"{module}:{path}:{mark}"
-
-
-def _assign(module: str, path: str, value: Any, *, in_place: bool) -> None:
-    holder, name = _place_of(module, path)
-    own: Any = getattr(holder, name, ABSENT)
-    if value is ABSENT or own is value:
-        return
-    if type(own) is ContextVar:
-        own.set(value)
-    elif in_place and type(own) is type(value) and type(own) in CONTAINERS:
-        own.clear()
-        (own.extend if type(own) is list else own.update)(value)
-    else:
-        setattr(holder, name, value)
-
-
-def guard_environment(switches: Mapping[str, str], withheld: list[str]) -> None:
-    """Set the script's harmless variables, and make reading one of its others an error.
-
-    A variable that the worker has itself, such as `PATH`, is left alone.
-    """
-    for name, text in switches.items():
-        if os.environ.copy().get(name) == _SWITCHES.get(name):
-            os.environ[name] = _SWITCHES[name] = text
-
-    class GuardedEnvironment(os._Environ):  # type: ignore[type-arg]
-        def __getitem__(self, name: str) -> Any:
-            try:
-                return super().__getitem__(name)
-            except KeyError:
-                if name not in withheld:
-                    raise
-            raise RuntimeError(
-                f"the script has set the environment variable {name}, which may be a secret and "
-                f"so is not sent; pass it with env={{{name!r}: os.environ[{name!r}]}}"
-            )
-
-    if withheld:
-        os.environ.__class__ = GuardedEnvironment
+            own = ModulePlaces(module, self._outline.own)
+            for path in own.values:
+                # The initializer may have added a variable since an earlier comparison.
+                is_initial = module not in self._compared or (module, path) in self.known.entries
+                if is_initial and (module, path) not in manifest:
+                    paths.append(path)
+            if (first := self._unknown.pop(module, None)) is not None:
+                marks = self._marks(own)
+                paths = [path for path in paths if first.get(path) == marks.get(path)]
+            places = map(own.place, paths)
+        self._compared.add(module)
+        return ((path, place) for path, place in zip(paths, places, strict=True) if place)
