@@ -22,12 +22,16 @@ from statistics import median
 from rich.console import Console
 from rich.table import Table
 
+from meshd.client import Job
 from meshd.host.adapters.terminal import working
 from tests.bench.measure import ROOT
 from tests.bench.small_jobs import LONE_JOBS, SHARDS, Star, measure
 
 TURNS = 15
 """Number of times that each tree takes each measurement of jobs."""
+
+COMMAND_SHARDS = 200
+"""Number of shards in the job of a command."""
 
 SETTLE_S = 0.3
 """Pause before each turn, in which the other tree's daemons finish the work after their job."""
@@ -61,6 +65,25 @@ def inputs(star: Star) -> dict[str, float]:
     return {f"{SHARDS:,} shards with inputs on 3 daemons (ms)": took_ms}
 
 
+def commands(star: Star) -> dict[str, float]:
+    job = Job(command=["true"], shards=COMMAND_SHARDS, guardians=1)
+    took_ms, _, _ = measure(star.daemons, lambda: star.mesh.run(job), 1)
+    return {f"{COMMAND_SHARDS} shards of a command on 3 daemons (ms)": took_ms}
+
+
+def function(star: Star) -> dict[str, float]:
+    job = Job(function=abs, items=[-1], guardians=1)
+    took_ms, _, _ = measure(star.daemons, lambda: star.mesh.run(job), 1)
+    return {"one-shard job with a function (ms)": took_ms}
+
+
+def first_result(star: Star) -> dict[str, float]:
+    began = time.perf_counter()
+    with star.mesh.executor(1) as pool:
+        assert pool.submit(abs, -1).result() == 1
+        return {"first result of an executor (ms)": 1e3 * (time.perf_counter() - began)}
+
+
 def status(star: Star) -> dict[str, float]:
     took_ms, _, _ = measure(star.daemons, lambda: star.command(0, "status"), 3)
     return {"run time of meshd status (ms)": took_ms}
@@ -68,7 +91,7 @@ def status(star: Star) -> dict[str, float]:
 
 ROUNDS = [
     *[(add_daemon,)] * 3,
-    *[(lone_jobs, shards, inputs, status)] * TURNS,
+    *[(lone_jobs, shards, inputs, commands, function, first_result, status)] * TURNS,
     *[(add_daemon,)] * 6,
     *[(shards,)] * TURNS,
 ]

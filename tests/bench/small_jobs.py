@@ -80,9 +80,8 @@ class Star:
         times = []
         for number in range(len(self.daemons), count):
             began = time.perf_counter()
-            facts = json.loads(
-                self.command(number, "up", "--detach", "--json", "--slots=1", f"--name=n{number}")
-            )
+            flags = ("--detach", "--json", "--slots=1", "--allow-command", f"--name=n{number}")
+            facts = json.loads(self.command(number, "up", *flags))
             times.append(time.perf_counter() - began)
             self.daemons.append(psutil.Process(facts["pid"]))
             if number:
