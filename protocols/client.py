@@ -59,7 +59,7 @@ class Permit(msgspec.Struct, frozen=True, array_like=True, tag="permit"):
     - `shards(...)`: The slots of this job, and of the other unfinished work of the same capability.
     - `time(...)`: The current mission time.
 
-    A token that cannot be evaluated within 200 ms is refused.
+    A token whose evaluation takes more than 200 ms of CPU time is refused.
     """
 
     token: Annotated[str, Meta(max_length=CAPABILITY_CHARS_MAX)]

@@ -267,6 +267,14 @@ JOBS = (
         "open-files-limit",
     ),
     Limit(
+        "named semaphores and shared memory objects of a command without namespaces",
+        "meshd.host.workers.sandbox:OBJECTS_MAX",
+    ),
+    Limit(
+        "entries of `/opt` and `/usr/local` that are searched for private files",
+        "meshd.host.workers.sandbox:ENTRIES_MAX",
+    ),
+    Limit(
         "other files that one shard returns from `out/`",
         "meshd.host.workers:OUT_FILES_BYTES_MAX",
         "bytes",

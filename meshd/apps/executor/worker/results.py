@@ -18,7 +18,7 @@ from .pipe import Pipe
 _CHAIN_MAX = 16
 """Maximum number of chained exceptions in which an error of the sandbox is sought."""
 
-_OFFLINE = (errno.ENETUNREACH, errno.ECONNREFUSED, errno.EACCES)
+_OFFLINE = (errno.ENETUNREACH, errno.ECONNREFUSED, errno.EACCES, errno.EADDRNOTAVAIL)
 """The errors of a socket in a sandbox without the node's network."""
 
 PART_BYTES = 1 << 20
