@@ -33,6 +33,7 @@ from meshd.host.workers.sandbox.advice import sandbox_advice
 from meshd.host.workers.scratch import scratch_folder
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
+from protocols.platforms import ANY_PYTHON
 
 _LAUNCH = "import sys; sys.path += {!a}; from meshd.client.resident_main import main; main()"
 """The code that starts a function. Its requirements take precedence over the daemon's packages."""
@@ -194,6 +195,8 @@ def _calling(shard: RunShard, function: str) -> RunShard:
     options = shard.options
     if not options.environments:
         options = msgspec.structs.replace(options, python=None)
+    elif ANY_PYTHON in options.environments:
+        options = msgspec.structs.replace(options, python=python_version())
     elif options.python != python_version():
         message = (
             f"its requirements are for Python {options.python}, but a function runs with its "

@@ -147,6 +147,18 @@ def test_pure_wheels_run_under_the_python_that_a_node_has_now(desk: Mesh, folder
             desk.submit(bound)
 
 
+@pytest.mark.usefixtures("earlier_python")
+def test_a_resident_function_with_pure_wheels_runs_under_its_daemons_python(
+    desk: Mesh, tmp_path: Path
+) -> None:
+    (tmp_path / "moved.py").write_text("import greeter, time\ndef main(client): time.sleep(600)")
+    options = {"files": ["moved.py"], "folder": tmp_path, "healthy_after_s": 1}
+    desk.start_resident("moved", "moved:main", on=["worker"], requirements=["greeter"], **options)
+    until(lambda: desk.resident("moved")["nodes"][0]["state"] in ("running", "backoff"), 60)
+    assert desk.resident("moved")["status"] == "running"
+    desk.stop_resident("moved")
+
+
 def test_the_doctor_names_the_work_that_needs_one_python(desk: Mesh, folder: Path) -> None:
     make_wheel(folder / "wheels", "capped", python="<3.40")
     for name in ("capped", "greeter"):
