@@ -9,6 +9,7 @@ import sys
 import zipfile
 from pathlib import Path
 
+import numpy
 import pytest
 
 from meshd.apps.executor import fresh_import, job_settings, snapshot
@@ -80,6 +81,13 @@ def test_value_from_the_environment_is_not_carried(model, monkeypatch, value):
     model.GAIN = value
     settings = carried(model.scale)
     assert b"hunter-22" not in settings and b"SWEPT_PASSWORD" in settings
+
+
+def test_module_is_not_carried_because_a_librarys_name_ends_like_it(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    keys = keys_of(len, [numpy.zeros(1)])  # Its pickle names numpy._core.numeric.
+    (tmp_path / "core.py").write_text("")
+    assert keys_of(len, [numpy.zeros(1)]) == keys
 
 
 def test_options_of_a_library_count_only_if_the_job_names_it():
