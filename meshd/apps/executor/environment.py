@@ -20,7 +20,7 @@ SECRET_LENGTH_MIN = 6
 """Length from which the value of an environment variable is recognized inside a module's value."""
 
 SOURCES_MAX = 4_096
-"""Maximum number of modules whose quoted words are cached."""
+"""Maximum number of modules for which the results of a search of the source are cached."""
 
 _NOT_THE_SCRIPTS = (
     *("MESHD_", "KMP_", "PYTEST_", "PYDEVD_", "LC_CTYPE", "__CF_", "PYTHONHASHSEED"),

@@ -30,6 +30,8 @@ IMPORT_TIMEOUT_S = 30
 
 _MAIN = f"""import os, sys
 sys.path.insert(0, os.path.abspath({PROGRAM_FILE!r}))
+from {PACKAGE}.loading import compile_once
+compile_once()
 from {PACKAGE}.rehearsal import main
 main()
 """

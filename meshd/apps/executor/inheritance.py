@@ -97,7 +97,7 @@ class Inheritance:
         taken.freeze()
         self._snapshots.append(taken)
         outline = (list(modules), taken.libraries, own.names(), taken.folders, is_final)
-        is_small = len(taken.sizes()) <= ANNOUNCED_VARIABLES_MAX
+        is_small = len(taken) <= ANNOUNCED_VARIABLES_MAX
         manifests = taken.manifests([*taken.libraries, *reached] if is_small else ())
         variables = Variables(len(self._snapshots) - 1, outline, machine(), manifests)
         return self._changed_settings(), rules, tuple(variables)

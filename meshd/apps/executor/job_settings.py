@@ -73,9 +73,8 @@ def collect_settings(
     if not fresh.changed:
         return JobSettings(settings, rules, refused)
     changes = sorted(fresh.changed, key=str)
-    spare = [key for key, size in snapshot.sizes().items() if size <= SPARE_BYTES_MAX]
-    if fresh.has_read_secrets:  # Any value may have been computed from one.
-        spare = []
+    # Any value may have been computed from a secret that the import has read.
+    spare = () if fresh.has_read_secrets else snapshot.data_keys(SPARE_BYTES_MAX)
     outline = (reached, snapshot.libraries, sorted(modules), snapshot.folders)
     manifests = snapshot.manifests([*snapshot.libraries, *reached])
     values = snapshot.values(dict.fromkeys([*changes, *spare]))

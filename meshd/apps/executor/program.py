@@ -27,6 +27,8 @@ own = "%d.%d" % sys.version_info[:2]
 wanted = sys.argv.pop() if sys.argv[1:] else own
 if own != wanted:
     sys.exit("the image has Python " + own + ", but the caller needs its own version, " + wanted)
+from {PACKAGE}.loading import compile_once
+compile_once()
 from {PACKAGE}.main import main
 main()
 """

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pickle
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
@@ -280,9 +280,20 @@ class VariableSnapshot:
 
     # --- answering workers ----------------------------------------------------------------------
 
-    def sizes(self) -> dict[Key, int]:
-        """Return the approximate size of each variable and shared object, in bytes."""
-        return {key: x.found.size_bytes if x.found else 0 for key, x in self._items.items()}
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def data_keys(self, bytes_max: int) -> Iterator[Key]:
+        """Yield the small values that an import may have computed or copied, unlike definitions."""
+        for key, item in self._items.items():
+            if item.found is None:
+                is_data = name_of(item.value, self._names) != item.variable
+            else:
+                has_code = FunctionType in map(type, item.found.objects.values())
+                is_method = has_code and "." in item.variable[1]
+                is_data = item.found.size_bytes <= bytes_max and not is_method
+            if is_data:
+                yield key
 
     def manifests(self, modules: Iterable[str]) -> dict[str, Manifest]:
         """Return the entries of the variables of some modules, and of the objects in them."""

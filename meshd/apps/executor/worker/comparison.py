@@ -109,7 +109,7 @@ class Comparison:
         known.nested |= {
             number: part
             for number, part in found.objects.items()
-            if part is not value and shape_of(part)
+            if part is not value and (type(part) in (list, dict) or shape_of(part))
         }
         paired = [pair(links[at], part) for at, part in found.links.items() if at in links]
         return found.mark == entry.mark and len(paired) == len(links) and all(paired)
