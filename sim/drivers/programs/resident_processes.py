@@ -11,6 +11,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from meshd.apps.executor.environment import CallerEnvironment
 from meshd.apps.executor.inheritance import Inheritance
 from meshd.base.resident_variables import FOLDER_VARIABLE
 from meshd.base.shard_node import NODE_VARIABLE
@@ -241,8 +242,8 @@ def _install_stable_jobs(changes: Replacements) -> None:
     changes.replace(function_job, "_modules_of", _without_code_folder, resident_run)
     # The variables and the seed that the test has set are not those of the program's process.
     changes.replace(Inheritance, "warn_of_what_stays", lambda *_: None, resident_run)
-    changes.replace(Inheritance, "environment", lambda *_: ({}, []), resident_run)
-    changes.replace(Inheritance, "has_set_zone", lambda *_: False, resident_run)
+    changes.replace(CallerEnvironment, "survey", lambda *_: ({}, (), (), ()), resident_run)
+    changes.replace(CallerEnvironment, "has_set_zone", lambda *_: False, resident_run)
 
 
 def _without_code_folder(run: ResidentRun, real: Any, *arguments: Any) -> Any:
