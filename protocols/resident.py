@@ -12,7 +12,8 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from protocols.bounds import Code, Count, Nanoseconds
+from protocols.appended import LastFieldOptional
+from protocols.bounds import Code, Count, Nanoseconds, Text
 from protocols.jobspec import JobSpec
 from protocols.resident_metrics import ResidentMetrics
 
@@ -129,7 +130,7 @@ class ResidentState(StrEnum):
         return self == self.ROLLED_BACK or (self == self.BACKOFF and is_behind)
 
 
-class ResidentOrder(msgspec.Struct, frozen=True, array_like=True, tag="reside"):
+class ResidentOrder(LastFieldOptional, frozen=True, array_like=True, tag="reside"):
     """An origin's request to run, stop or remove a program. The answer is a `ResidentReport`.
 
     It is retransmitted until a report has at least its stamp, and repeated every 6 h and after a
@@ -163,6 +164,8 @@ class ResidentOrder(msgspec.Struct, frozen=True, array_like=True, tag="reside"):
 
     Such an order has the goal "run" and no `spec`.
     """
+    project: Text | None = None
+    """The name of the project whose table has last described `spec`, if there is one."""
 
 
 class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing"):

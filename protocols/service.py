@@ -23,6 +23,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     GUARDIANS_MAX,
     ROW_BYTES_MAX,
@@ -73,7 +74,7 @@ It is a century, the longest interval whose times fit in 64 bits, so earlier rel
 """
 
 
-class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-call"):
+class ServiceCall(LastFieldOptional, frozen=True, array_like=True, tag="service-call"):
     """A remote procedure call about a service, which is safe to retransmit."""
 
     number: Nanoseconds
@@ -118,6 +119,8 @@ class ServiceCall(msgspec.Struct, frozen=True, array_like=True, tag="service-cal
     """A node whose services a "find" asks for, whatever their names are."""
     holders: Annotated[tuple[Node_, ...], Meta(max_length=GUARDIANS_MAX)] | None = None
     """The nodes to pass a "discard" on to if it removes a stopped service, or else None."""
+    project: Text | None = None
+    """The project that the service belongs to after an "update", or None to keep its project."""
 
 
 class NamedNode(msgspec.Struct, frozen=True, array_like=True):
@@ -216,6 +219,8 @@ class ServiceStatus(msgspec.Struct, frozen=True, array_like=True):
     """Unused. It keeps the later fields in their places."""
     home: NamedNode | None = None
     """The node that manages a service without guardians."""
+    project: Text = ""
+    """The name of the project whose table has last described the service, or ""."""
 
     @property
     def name(self) -> str:

@@ -20,6 +20,8 @@ class ChangesPlanned(RequestResult, frozen=True, tag="ChangesPlanned"):
 
     changes: tuple[str, ...]
     """The differences that the request would make, in words."""
+    room: dict[str, int] = {}
+    """The number of items for which there is room, by each limit that the item counts against."""
 
 
 class RequestRefusal(msgspec.Struct, frozen=True, tag="Refused"):

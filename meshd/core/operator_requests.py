@@ -69,6 +69,8 @@ class StartService(msgspec.Struct, frozen=True, tag="StartService"):
     """The stored blob that the first turn gets as its state."""
     is_dry_run: bool = False
     """Whether the request is only checked. Its result is then `ChangesPlanned`."""
+    project: str | msgspec.UnsetType = msgspec.UNSET
+    """The name of the project whose table describes the service, if there is one."""
 
 
 class AskService(msgspec.Struct, frozen=True, tag="AskService"):

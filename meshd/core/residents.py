@@ -148,6 +148,8 @@ class StartResident(msgspec.Struct, frozen=True, tag="StartResident"):
     """Whether the request is only checked and answered, so that nothing is ordered or stored."""
     leaving: tuple[NodeId, ...] | None = None
     """The nodes that an update takes out. Unless it is None, `on` replaces the stored patterns."""
+    project: str = ""
+    """The name of the project whose table has last described the program, or ""."""
 
 
 class StopResident(msgspec.Struct, frozen=True, tag="StopResident"):
@@ -217,6 +219,8 @@ class ResidentView:
     nodes: tuple[ResidentNodeView, ...]
     is_removed: bool = False
     """Whether the program is listed only until its nodes have confirmed its removal."""
+    project: str = ""
+    """The name of the project of a program that another node has started, or ""."""
 
 
 class ResidentAdmitted(RequestResult, frozen=True, tag="ResidentAdmitted"):
@@ -230,3 +234,5 @@ class ResidentAdmitted(RequestResult, frozen=True, tag="ResidentAdmitted"):
     """The program as it would be after the request, if that is a dry run."""
     rejected_version: int = 0
     """The number under which a node has rolled back this same version, or 0 if none has."""
+    room: dict[str, int] = msgspec.field(default_factory=dict)
+    """The room for programs under each limit that a dry run counts against."""

@@ -39,6 +39,8 @@ class CallService(msgspec.Struct, frozen=True, tag="CallService"):
     """The version of the program that an "update" must replace, or None for the present one."""
     is_dry_run: bool = False
     """Whether an "update" is only checked, without a trial turn."""
+    project: str = ""
+    """The project that the service belongs to after an "update", or "" to keep the present one."""
 
 
 class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):

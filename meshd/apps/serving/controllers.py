@@ -209,6 +209,8 @@ class ModelControllers:
         here = name_of(self._context.me)
         model = ServedModel(request.name, request.kind, here, "loading", origin=here)
         model.changes = describe_changes(None, deployment, name_of)
+        if request.dry_run:
+            model.room = {"models that this daemon serves": MODELS_MAX - len(self.kept)}
         return with_versions(model, deployment)
 
     def update(self, group: ControllerGroup, request: UpdateModelRequest) -> list[str]:

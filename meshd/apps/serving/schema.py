@@ -271,6 +271,8 @@ class ServedModel(msgspec.Struct):
     """Human-readable reason why the version last ordered does not answer; otherwise empty."""
     changes: list[str] = []
     """A phrase for each difference that a request to serve or update makes; empty if none."""
+    room: dict[str, int] = {}
+    """The number of items for which there is room, by each limit that a dry run counts against."""
 
 
 class FramesRequest(Request, frozen=True):

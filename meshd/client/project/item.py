@@ -12,6 +12,7 @@ from typing import Any, Literal, TypeAlias
 from meshd.client.connection import Client
 from meshd.client.project.file import ProjectFile
 from meshd.client.project.keys import WorkKind
+from meshd.client.project.metadata import project_name
 
 Record: TypeAlias = dict[str, Any]
 """An answer of the daemon."""
@@ -33,6 +34,8 @@ class ItemPlan:
     """Whether the project's file still has a table for the item."""
     warnings: list[str] = field(default_factory=list)
     """The daemon's warnings about the action."""
+    room: dict[str, int] = field(default_factory=dict)
+    """The number of items for which there is room, by each limit that the action counts against."""
     order: Callable[[], Record] = dict
     """Performs the action, and returns the daemon's answer."""
 
@@ -42,6 +45,7 @@ class ItemPlan:
             self.action = "start" if is_new else "update"
             self.changes = planned["changes"]
             self.warnings = planned["warnings"]
+            self.room = planned.get("room", {})
             self.order = order
 
     def needs(self, message: str, *command: str) -> None:
@@ -65,6 +69,20 @@ class Planning:
     """Seconds for which the update of a service may wait for its trial turn."""
     files: ExitStack
     """Keeps the files of packaged models until all orders are given."""
+
+    @property
+    def project(self) -> str | None:
+        """The name of the project, if it has one."""
+        return project_name(self.file.document.data)
+
+    def is_foreign(self, item: ItemPlan, present: Record) -> bool:
+        """Return whether some work belongs to another project, and then note that in its item."""
+        if present["project"] in ("", self.project):
+            return False
+        message = f"it belongs to the project {present['project']}; rename yours, or take it"
+        verb = "run" if (item.kind, present["status"]) == ("service", "stopped") else "update"
+        item.needs(message, verb, item.name, *self.project_option)
+        return True
 
     @property
     def project_option(self) -> list[str]:

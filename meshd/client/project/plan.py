@@ -2,21 +2,33 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
+from meshd.base.names import some_names
 from meshd.client.connection import Client
 from meshd.client.project import model_item, resident_item, service_item, standing_item
 from meshd.client.project.item import ItemPlan, Planning, Record
 from meshd.client.project.keys import WorkKind
-from meshd.client.project.metadata import project_name
 from protocols.errors import InputError, MeshError
 
 _DAEMON_LOST = ("no-daemon", "daemon-unreachable", "daemon-gone")
 """The codes after which no further item can be checked or ordered."""
+
+_FULL: dict[WorkKind, str] = {
+    "service": "services-full",
+    "model": "services-full",
+    "standing": "standing-full",
+    "resident": "resident-full",
+}
+"""The code with which a daemon refuses one item too many, by the item's kind."""
+
+_OVERRUNS_MAX = 10
+"""Maximum number of exceeded limits in one error, since each node has a limit of its own."""
 
 
 class ItemModule(Protocol):
@@ -59,7 +71,7 @@ class ProjectPlan:
         Raises:
             MeshError: With the code of the first item that fails, and the messages of all.
         """
-        plan = cls(planning, project_name(planning.file.document.data))
+        plan = cls(planning, planning.project)
         plan._check_file(prune=prune)
         errors: list[MeshError] = []
         for kind in _MODULES:
@@ -73,7 +85,7 @@ class ProjectPlan:
             for name, present in listing.items():
                 if name not in tables and plan.name and present["project"] == plan.name:
                     plan._add_unlisted(ItemPlan(kind, name, is_listed=False), present, prune=prune)
-        _raise_all(errors)
+        _raise_all([*errors, *_overruns(plan.items)])
         return plan
 
     def apply(self, report: Callable[[Record], None]) -> None:
@@ -141,11 +153,9 @@ class ProjectPlan:
     def _compare(self, item: ItemPlan, present: Record | None) -> ItemPlan:
         module = _MODULES[item.kind]
         item.waiting = module.waiting(present) if present else []
-        if present and present["project"] not in ("", self.name):
-            message = f"it belongs to the project {present['project']}; rename yours, or take it"
-            verb = "run" if (item.kind, present["status"]) == ("service", "stopped") else "update"
-            item.needs(message, verb, item.name, *self.planning.project_option)
-        else:
+        if not (
+            present and _is_commanded_here(present) and self.planning.is_foreign(item, present)
+        ):
             module.plan(self.planning, item, present)
         return item
 
@@ -153,7 +163,7 @@ class ProjectPlan:
         """Add an item of the project whose table is gone, unless it has stopped everywhere."""
         module = _MODULES[item.kind]
         item.waiting = module.waiting(present)
-        if present["status"] in ("stopped", "taken-over"):
+        if present["status"] in ("stopped", "taken-over") or not _is_commanded_here(present):
             return
         if prune and present["status"] != "stopping":
             item.action = "stop"
@@ -161,6 +171,24 @@ class ProjectPlan:
         elif present["status"] == "stopping":
             item.is_listed = True
         self.items.append(item)
+
+
+def _is_commanded_here(present: Record) -> bool:
+    """Return whether a listed item is not merely this node's copy of another's resident program."""
+    return bool(present.get("started_here", True))
+
+
+def _overruns(items: list[ItemPlan]) -> Iterator[MeshError]:
+    """Yield an error for each limit that the items exceed together, though none does alone."""
+    users: dict[tuple[WorkKind, str, int], list[str]] = defaultdict(list)
+    for item in items:
+        for limit, room in item.room.items():
+            users[item.kind, limit, room].append(item.name)
+    found = [(*key, names) for key, names in users.items() if len(names) > key[2]]
+    for kind, limit, room, names in found[:_OVERRUNS_MAX]:
+        message = f"the project adds {len(names)} {limit}, but there is room for {room}"
+        advice = f"remove some of the tables {some_names(names)}, or stop other work"
+        yield MeshError(_FULL[kind], f"{message}; {advice}")
 
 
 @contextmanager

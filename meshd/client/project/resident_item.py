@@ -81,3 +81,13 @@ def _note_nodes(
         elif state == ResidentState.STOPPED_LOCALLY:
             message = f"it was stopped on board of {where}; remove that copy there, and apply again"
             item.needs(message, "rm", name, "--here")
+        elif state == "resident-exists":
+            message = f"{where} has refused it, because another node commands a {name} there"
+            item.needs(message, "run", name, "--take-over", "--on", where, *project_option)
+        elif item.action == "none" and state and _is_refusal(state):
+            item.needs(f"{where} has refused or lost it ({state})", "show", name)
+
+
+def _is_refusal(state: str) -> bool:
+    """Return whether a node lacks the ordered version, and will not get it by waiting."""
+    return ResidentState.parse(state) in (ResidentState.OTHER, ResidentState.MISSING)

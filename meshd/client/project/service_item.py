@@ -12,6 +12,7 @@ from meshd.base.intake.documents import ParsedDocument
 from meshd.base.names import some_names
 from meshd.base.python_version import python_version
 from meshd.base.service_arguments import parse_interval
+from meshd.client.archive_changes import with_archives_opened
 from meshd.client.connection import Client
 from meshd.client.options.program import naming_options, program_keys
 from meshd.client.options.service import SERVICE_OPTION_OF_KEY, ServiceOptions
@@ -112,7 +113,8 @@ class ServiceRequest:
     def _check(self, path: str, **body: Any) -> Record:
         with self._naming():
             sizes = blob_sizes(self.job.blobs)
-            return dict(self.client.patient(60).post(path, **self._body, **body, blob_sizes=sizes))
+            answer = self.client.patient(60).post(path, **self._body, **body, blob_sizes=sizes)
+        return with_archives_opened(self.client, answer, self.job)
 
     @contextmanager
     def _naming(self) -> Iterator[None]:
@@ -128,6 +130,8 @@ def plan(planning: Planning, item: ItemPlan, listed: Record | None) -> None:
     again = "apply again at the next contact"
     try:
         present = _find(planning.client, item.name)
+        if present and planning.is_foreign(item, present):
+            return None
         if present is None or present["status"] == "stopped":
             return _plan_start(planning, item, request, present)
         planned = request.check_update()

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from meshd.base.names import some_names
+from meshd.client.archive_changes import with_archives_opened
 from meshd.client.connection import Client
 from meshd.client.options.program import naming_options, program_keys, time_limit_warnings
 from meshd.client.options.standing import STANDING_OPTION_OF_KEY, StandingOptions
@@ -48,7 +49,8 @@ class StandingRequest:
 
     def check(self, *, replace: bool) -> Record:
         """Return the `PlannedChanges` of `order`."""
-        return self._post("/check", replace=replace, blob_sizes=blob_sizes(self.job.blobs))
+        answer = self._post("/check", replace=replace, blob_sizes=blob_sizes(self.job.blobs))
+        return with_archives_opened(self.client, answer, self.job)
 
     def order(self, *, replace: bool) -> Record:
         """Upload the program and start or replace the job. Return its `StandingSummary`."""

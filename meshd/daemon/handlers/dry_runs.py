@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+import msgspec
+
 from meshd.core.requests import HostFacts
+from meshd.daemon.api.schema.base import JsonObject
 from meshd.daemon.context import DaemonContext
 from protocols.errors import MeshError
+from protocols.jobspec import JobSpec
 from protocols.types import Cid
 
 
@@ -28,3 +32,8 @@ def dry_run_facts(
         )
         raise MeshError("blob-too-large" if space > ledger.bytes_max else "store-full", message)
     return context.facts_for((cid for cid in cids if cid not in sizes), sum(sizes.values()))
+
+
+def earlier_files(spec: JobSpec | None) -> list[JsonObject]:
+    """Return the files of the version that a request would replace, as its client lists them."""
+    return [msgspec.to_builtins(file) for file in spec.files] if spec else []

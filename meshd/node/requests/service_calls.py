@@ -41,6 +41,7 @@ from meshd.scheduler.services.server import check_program_size
 from meshd.scheduler.services.service import Service
 from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX
 from protocols.errors import InputError, MeshError
+from protocols.features import V12
 from protocols.jobspec import JobSpec
 from protocols.service import (
     HEAD_BYTES_MAX,
@@ -291,9 +292,10 @@ def _update(
     call = ServiceCall(0, "update", status.group, request.id, spec=msgpack.encode(spec))
     version = status.version if request.version is None else request.version
     call = replace(call, version=version, every_ns=round(every_s * SECOND))
+    call = replace(call, project=request.project or None)
     check_program_size(call.spec)
     if request.is_dry_run:
-        return _warned(_preview(context, present, spec, every_s), *warnings)
+        return _warned(_preview(context, present, spec, every_s, request.project), *warnings)
     key = ("update", request.id)
     yield BlobsHeld(OwnerKind.DOWNLOAD, key, tuple(spec.cids))
     release = BlobsHeld(OwnerKind.DOWNLOAD, key, ())
@@ -307,13 +309,15 @@ def _update(
 
 
 def _preview(
-    context: RequestContext, present: ServiceReported, spec: JobSpec, every_s: float
+    context: RequestContext, present: ServiceReported, spec: JobSpec, every_s: float, project: str
 ) -> ServiceReported:
     """Add to the report of a service's program what an update would change, or would wait for."""
     changes = describe_changes(decode_spec(present.spec), spec, context.names.name_of)
     if round(every_s * SECOND) != present.status.every_ns:
         before = _interval_text(present.status.every_ns / SECOND)
         changes.append(f"interval changed from {before} to {_interval_text(every_s)}")
+    if project not in ("", present.status.project) and stores_project(context, present.status):
+        changes.append(f"project set to {project}")
     hosts: list[NodeId] = []
     with suppress(MeshError):  # The admission has warned that there is no suitable node.
         hosts = check_candidates(context, spec) if changes else []
@@ -321,6 +325,13 @@ def _preview(
     states = (context.node.publications.absences.availability(node, now).state for node in hosts)
     absent = () if Reachability.IN_REACH in states else tuple(hosts)
     return replace(present, changes=tuple(changes), absent=absent)
+
+
+def stores_project(context: RequestContext, status: ServiceStatus) -> bool:
+    """Return whether a service's leader stores its project, which one of 0.11.0 does not."""
+    leader = status.leader or status.home
+    member = context.node.cluster.directory.members.get(leader.node) if leader else None
+    return member is None or V12 in member.presence.features
 
 
 def _interval_text(every_s: float) -> str:

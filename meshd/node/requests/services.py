@@ -77,7 +77,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         yield BEFORE_CHANGE
     if _runs_here(context, name) or request.names_model:
         raise _name_in_use(name)
-    if not services.has_room_for(name):
+    if services.room <= 0:
         message = f"this daemon runs {SERVICES_MAX} services already"
         raise MeshError("services-full", f"{message}; stop one with: meshd service stop NAME")
     every_ns = round(request.every_s * SECOND)
@@ -85,7 +85,10 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     wanted = ServiceWanted(
         name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user, state=request.state
     )
+    wanted = replace(wanted, project=request.project)
+    room = {"services without guardians at this daemon": services.room}
     if has_guardians:
+        room = {"services that this daemon guards": context.node.guarded.room}
         patience_ns = msgspec.UNSET if request.guardians else round(FORMATION_S * SECOND)
         wanted = replace(wanted, guardians=guardians, patience_ns=patience_ns)
         context.node.guarded.check_start(wanted, context.clock.now())
@@ -93,7 +96,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         warnings += retirement_warnings(context, "the service ends with it", None)
     if request.is_dry_run:
         changes = describe_changes(None, spec, context.names.name_of)
-        return ChangesPlanned(tuple(changes), warnings=tuple(warnings))
+        return ChangesPlanned(tuple(changes), room, warnings=tuple(warnings))
     return (yield from _begin(context, wanted, warnings))
 
 

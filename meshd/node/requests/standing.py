@@ -67,7 +67,10 @@ def start(context: RequestContext, request: StartStanding) -> Procedure[RequestR
     elif not request.replaces:
         _check_is_new(context, name)
     if request.is_dry_run:
-        return ChangesPlanned(tuple(_changes(context, request, spec)), warnings=tuple(warnings))
+        jobs = context.node.standing.jobs
+        room = {"standing jobs at this daemon": STANDING_JOBS_MAX - len(jobs)}
+        changes = tuple(_changes(context, request, spec))
+        return ChangesPlanned(changes, {} if name in jobs else room, warnings=tuple(warnings))
     options = (request.takes_existing, request.removes_files, request.replaces)
     yield StandingJobWanted(name, data, request.pattern.rstrip("/"), request.nodes, *options)
     warnings += retirement_warnings(context, "no later result is collected", None)

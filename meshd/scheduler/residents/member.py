@@ -150,9 +150,8 @@ class ResidentMember:
             row = copy.row
             own = node_view(self._context.cluster, self._context.me, self._describe(copy, now), 0)
             spec = row.wanted.spec if row.wanted else None
-            views.append(
-                ResidentView(row.name, row.origin, row.ordered, spec, (), not row.is_active, (own,))
-            )
+            fields = (row.name, row.origin, row.ordered, spec, (), not row.is_active, (own,))
+            views.append(ResidentView(*fields, project=row.project))
         return sorted(views, key=lambda view: (view.name, view.is_stopped))
 
     def next_deadline(self) -> Instant | None:

@@ -151,6 +151,7 @@ class Supervisor:
         row.stamp = order.stamp
         row.goal = order.goal
         row.ordered = order.version
+        row.project = (order.project or "") if order.spec else row.project
         row.is_discarded |= order.goal == "remove"
         if version is not None and version != row.wanted:
             row.wanted = version

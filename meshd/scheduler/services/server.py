@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from msgspec import msgpack
+from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
 from meshd.core import (
@@ -215,6 +215,7 @@ class CallServer:
             host=named(self._cluster, committed.node) if committed.node else None,
             code=group.reason,
             version=definition.updates,
+            project=definition.project,
         )
         status = self._with_ids(status, group) if group.is_guardian else status
         is_doomed = not group.is_stopped and self._trust.is_revoked(definition.origin)
@@ -282,7 +283,8 @@ class CallServer:
             if fetches := self._prepare_update(source, led, call, now):
                 return fetches
         self._await_commit(source, call, self._decide_update)
-        return self._guarded.update(group.id, call.request, _program(call), call.every_ns, now)
+        spec = _program(call)
+        return self._guarded.update(group.id, call.request, spec, call.every_ns, now, call.project)
 
     def _on_stop(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         group = self._guarded_group(call)
@@ -391,7 +393,14 @@ class CallServer:
             if row.stopped:
                 raise MeshError("not-running", describe_end(name, row.reason or ""))
             until = now + self._cluster.pace.stretch(TRIAL_WAIT_NS)
-            wanted = ServiceUpdateWanted(name, call.request, call.spec, until, call.every_ns)
+            wanted = ServiceUpdateWanted(
+                name,
+                call.request,
+                call.spec,
+                until,
+                call.every_ns,
+                project=call.project or UNSET,
+            )
             return self._prepare_update(source, service, call, now) or [wanted]
         if outcome.code:
             return self._reply(source, call, outcome_reply(name, row.spec, call, outcome), now)

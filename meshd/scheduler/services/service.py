@@ -41,7 +41,7 @@ RunKind: TypeAlias = Literal["turn", "trial", "update", "standby"]
 class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """The persistent record of a service, which survives a restart of the node that manages it."""
 
-    optional_items = 5
+    optional_items = 6
 
     spec: JobSpec
     """The single-shard job that each turn runs. Its placement region is the service's region."""
@@ -73,6 +73,8 @@ class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """Whether the program has written to `$MESHD_ANSWERS`, or None if it has had no reason to."""
     version: int | None = None
     """Number of updates of the program, or None if there has been none."""
+    project: str | None = None
+    """The name of the project whose table has last described the service, or None."""
 
 
 SERVICE_ROW = RowKind("service/", packed(ServiceRow), RowPolicy.REWRITTEN)
@@ -123,6 +125,8 @@ class ProgramUpdate(NamedTuple):
     """Time from which the update is refused if no node is free for its trial turn."""
     every_ns: Duration = 0
     """The new interval between turns, or 0 to keep the present one."""
+    project: str = ""
+    """The service's new project, or "" to keep the present one."""
 
     def applied_to(self, row: ServiceRow) -> ServiceRow:
         """Return a service's row with the new program."""
@@ -132,6 +136,7 @@ class ProgramUpdate(NamedTuple):
             every_ns=self.every_ns or row.every_ns,
             writes_answers=row.writes_answers or None,
             version=(row.version or 0) + 1,
+            project=self.project or row.project,
         )
 
 

@@ -47,6 +47,7 @@ def status_of(
         message=diagnosis(service, cluster, passes_of, now),
         tenures=tenures,
         version=row.version or 0,
+        project=row.project or "",
     )
 
 

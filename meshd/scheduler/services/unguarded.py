@@ -79,9 +79,10 @@ class Services(TurnDriver[Service]):
         """Return all services, including stopped ones. The caller must not modify them."""
         return tuple(self._services.values())
 
-    def has_room_for(self, name: str) -> bool:
-        """Return whether a service of this name can start without exceeding `SERVICES_MAX`."""
-        return sum(not each.row.stopped for each in self._services.values()) < SERVICES_MAX
+    @property
+    def room(self) -> int:
+        """The number of further services that can start without exceeding `SERVICES_MAX`."""
+        return SERVICES_MAX - sum(not each.row.stopped for each in self._services.values())
 
     def next_deadline(self) -> Instant | None:
         services = self._services.values()
@@ -140,13 +141,12 @@ class Services(TurnDriver[Service]):
         known = self._services.get(wanted.service)
         if known is not None and not known.row.stopped:
             return [Note("service-exists", {"service": wanted.service})]
-        if not self.has_room_for(wanted.service):
+        if self.room <= 0:
             return [Note("services-full", {"service": wanted.service})]
         runs = known.row.runs if known else self._removed_runs
         spec = job_specs.decode(wanted.spec)
-        row = ServiceRow(
-            spec, wanted.every_ns, now, wanted.turns, runs=runs, user=wanted.user or None
-        )
+        row = ServiceRow(spec, wanted.every_ns, now, wanted.turns, runs=runs)
+        row = replace(row, user=wanted.user or None, project=wanted.project or None)
         if wanted.state:
             row = replace(row, state=wanted.state, stored_at=now)
         released = self._release_state(known) if known else []
@@ -197,7 +197,8 @@ class Services(TurnDriver[Service]):
         spec = job_specs.decode(wanted.spec)
         try:
             _check_running(service)
-            update = ProgramUpdate(wanted.request, spec, wanted.until, wanted.every_ns)
+            project = wanted.project or ""
+            update = ProgramUpdate(wanted.request, spec, wanted.until, wanted.every_ns, project)
             return self._update(service, update, now)
         except MeshError as error:
             _record(service, wanted.request, TurnFailure(error.code, error.message))

@@ -276,7 +276,7 @@ def test_work_of_another_project_is_left_alone_and_that_of_none_is_adopted(mesh,
         ground.apply(project, prune=True)
     plan = ground.apply(write(project, "a", "standing", "service"))
     assert [item["changes"] for item in plan["items"]] == [["project set to harbour"]] * 2
-    assert ground.service("total")["updates"] == 0
+    assert ground.service("total")["updates"] == 1  # Its guardians have committed the project.
     edit(project / "pyproject.toml", "harbour", "airport")
     plan = ground.apply(project, prune=True)
     assert not plan["changed"]
@@ -293,3 +293,78 @@ def test_a_service_out_of_reach_holds_up_nothing_else(mesh, tmp_path):
     plan = ground.apply(tmp_path)
     assert actions(plan) == {"sizes": "update"}
     assert commands(plan) == ["meshd service show total"]
+
+
+@pytest.mark.parametrize("guardians", [1, 3])
+def test_a_services_project_is_known_at_every_daemon(mesh, tmp_path, guardians):
+    write(tmp_path, "a", "service")
+    edit(tmp_path / "pyproject.toml", "interval", f"guardians = {guardians}\ninterval")
+    mesh.client("g").apply(tmp_path)
+    mesh.client("g").ask_service("total", "100")
+    assert not mesh.client("b").diff(tmp_path)["changed"]
+    edit(tmp_path / "pyproject.toml", "harbour", "weather")
+    (tmp_path / "total.sh").write_text("echo sunny\n")
+    (item,) = mesh.client("b").apply(tmp_path)["items"]
+    assert item["action"] == "none" and "project harbour" in item["attention"][0]["message"]
+    assert mesh.client("g").ask_service("total", "1")["text"].strip() == "101"
+
+
+def test_a_service_that_a_table_adopts_has_that_project_at_every_daemon(mesh, tmp_path):
+    write(tmp_path, "a", "service")
+    edit(tmp_path / "pyproject.toml", HEAD, "")
+    mesh.client("g").apply(tmp_path)
+    write(tmp_path, "a", "service")
+    assert mesh.client("g").apply(tmp_path)["items"][0]["changes"] == ["project set to harbour"]
+    assert mesh.client("b").service("total")["project"] == "harbour"
+
+
+def test_a_program_that_a_node_has_refused_is_a_difference(mesh, tmp_path):
+    write(tmp_path, "a", "resident")
+    mesh.client("g").apply(tmp_path)
+    mesh.run_for("1m")
+    assert mesh.client("a").resident("watch")["project"] == "harbour"
+    mesh.client("b").apply(tmp_path)
+    mesh.run_for("1m")
+    (attention,) = mesh.client("b").diff(tmp_path)["items"][0]["attention"]
+    assert "a has refused it" in attention["message"] and "--take-over" in attention["command"]
+    (tmp_path / "pyproject.toml").write_text(HEAD)
+    assert mesh.client("a").diff(tmp_path, prune=True)["items"] == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "count", "limit"),
+    [
+        ("resident", "watch", 9, "resident programs on a, but there is room for 8"),
+        ("standing", "sizes", 65, "standing jobs at this daemon, but there is room for 64"),
+        ("service", "total", 65, "services that this daemon guards, but there is room for 64"),
+        ("model", "digits", 17, "models that this daemon serves, but there is room for 16"),
+    ],
+)
+def test_items_that_exceed_a_limit_together_are_refused_before_any_starts(
+    mesh, tmp_path, kind, name, count, limit
+):
+    write(tmp_path, "a", kind)
+    table = TABLES[kind].replace("{on}", "a")
+    tables = [table.replace(f".{name}]", f".{name}-{number}]") for number in range(count)]
+    (tmp_path / "pyproject.toml").write_text(HEAD + "".join(tables))
+    with pytest.raises(MeshError, match=f"adds {count} {limit}"):
+        mesh.client("g").apply(tmp_path)
+    (tmp_path / "pyproject.toml").write_text(HEAD + "".join(tables[1:]))
+    assert set(actions(mesh.client("g").diff(tmp_path)).values()) == {"start"}
+
+
+@pytest.mark.parametrize("kind", ["resident", "standing", "service"])
+def test_a_changed_file_is_named_also_inside_an_archive(mesh, tmp_path, kind):
+    write(tmp_path, "a", kind)
+    files = 'file = ["parts", "total.sh"]\n'
+    text = (tmp_path / "pyproject.toml").read_text().replace('file = "total.sh"\n', "")
+    (tmp_path / "pyproject.toml").write_text(text + files)
+    (tmp_path / "parts").mkdir()
+    for number in range(200):
+        (tmp_path / "parts" / f"{number}.txt").write_text(f"part {number}")
+    mesh.client("g").apply(tmp_path)
+    (tmp_path / "parts" / "7.txt").write_text("part 0")
+    (tmp_path / "parts" / "8.txt").rename(tmp_path / "parts" / "9a.txt")
+    (item,) = mesh.client("g").diff(tmp_path)["items"]
+    expected = ["parts/7.txt changed", "parts/8.txt removed", "parts/9a.txt added"]
+    assert sorted(item["changes"]) == [f"file {each}" for each in expected]

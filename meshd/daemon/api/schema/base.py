@@ -48,6 +48,10 @@ class PlannedChanges(msgspec.Struct):
     """Names of the nodes of a standing job that the request does not mean, and cannot remove."""
     absent_nodes: list[str] = []
     """Names of the nodes that could take a service's trial turn, if none of them is in reach."""
+    room: dict[str, int] = {}
+    """The number of items for which there is room, by each limit that a dry run counts against."""
+    earlier_files: list[JsonObject] = []
+    """The `files` of the version that a dry run would replace."""
 
 
 class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

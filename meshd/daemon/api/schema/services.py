@@ -155,7 +155,7 @@ class ServiceSummary(msgspec.Struct):
     program.
     """
     project: str = ""
-    """Name of the project whose table has last described it at this daemon; empty if none has."""
+    """Name of the project whose table has last described it; empty if none has."""
     guardians_wanted: int = 1
     """Number of nodes that are to replicate the state. If this daemon has no copy of the service,
     it is the number that do.

@@ -93,7 +93,12 @@ class ServiceGroups:
     @property
     def is_full(self) -> bool:
         """Whether this node guards `SERVICES_MAX` running services."""
-        return sum(group.is_active for group in self.by_id.values()) >= SERVICES_MAX
+        return self.room <= 0
+
+    @property
+    def room(self) -> int:
+        """The number of further running services that this node can guard."""
+        return SERVICES_MAX - sum(group.is_active for group in self.by_id.values())
 
     # --- commands -------------------------------------------------------------------------------
 

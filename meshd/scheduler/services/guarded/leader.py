@@ -151,6 +151,11 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         can_replicate = self._groups.recruitment.has_steady_group(spec, GUARDIANS_MIN, now)
         return GUARDIANS_MIN if can_replicate else 1
 
+    @property
+    def room(self) -> int:
+        """The number of further running services that this node can guard."""
+        return self._groups.room
+
     def check_start(self, wanted: ServiceWanted, now: Instant) -> None:
         """Check that a service with guardians can be started here.
 
@@ -199,7 +204,13 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         return self._queue(service, request, text, now)
 
     def update(
-        self, group: JobId, request: str, spec: JobSpec, every_ns: Duration, now: Instant
+        self,
+        group: JobId,
+        request: str,
+        spec: JobSpec,
+        every_ns: Duration,
+        now: Instant,
+        project: str | None = None,
     ) -> list[Effect]:
         """Try a new program, whose blobs are stored here, unless the id `request` is known already.
 
@@ -207,6 +218,7 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
 
         Args:
             every_ns: The new interval between turns, or 0 to keep the present one.
+            project: The service's new project, or None to keep the present one.
 
         Raises:
             MeshError: "update-in-progress", "bad-service", or an error of `ask`.
@@ -214,9 +226,8 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         service = self._leading(group, now)
         if not _is_new(service, request, update_text(spec)):
             return []
-        update = ProgramUpdate(
-            request, spec, now + self._cluster.pace.stretch(TRIAL_WAIT_NS), every_ns
-        )
+        until = now + self._cluster.pace.stretch(TRIAL_WAIT_NS)
+        update = ProgramUpdate(request, spec, until, every_ns, project or "")
         try:
             _read_back(_updated(service.group.newest_definition, update))
         except UNREADABLE as error:
@@ -282,8 +293,9 @@ class GuardedServices(TurnDriver[LedService], DeadlineReporter):
         owners = (wanted.user or None, self._me, self._ownership.owner(self._me))
         in_orbit = self._groups.recruitment.belongs_in_orbit(spec, wanted.guardians or 0, now)
         guardians = (wanted.guardians, in_orbit)
+        program = (1, wanted.project or "")
         try:
-            return _read_back((wanted.service, spec, *schedule, *owners, *guardians))
+            return _read_back((wanted.service, spec, *schedule, *owners, *guardians, *program))
         except UNREADABLE as error:
             why = error if wanted.guardians in (3, 5, 7) else "choose 1, 3, 5 or 7"
             message = f"{wanted.service} cannot have {wanted.guardians} guardians: {why}"
@@ -515,8 +527,13 @@ def _is_new(service: LedService, request: str, text: str) -> bool:
 
 
 def _updated(definition: ServiceDefinition, update: ProgramUpdate) -> ServiceDefinition:
-    every_ns = update.every_ns or definition.every_ns
-    return replace(definition, spec=update.spec, every_ns=every_ns, version=definition.version + 1)
+    return replace(
+        definition,
+        spec=update.spec,
+        every_ns=update.every_ns or definition.every_ns,
+        version=definition.version + 1,
+        project=update.project or definition.project,
+    )
 
 
 def _read_back(fields: object) -> ServiceDefinition:

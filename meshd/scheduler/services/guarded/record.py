@@ -31,7 +31,7 @@ from meshd.scheduler.services.guarded.outcomes import (
     Rows,
     WindowHead,
 )
-from protocols.bounds import Cid_, Code, Count, Name, Nanoseconds, Node_
+from protocols.bounds import Cid_, Code, Count, Name, Nanoseconds, Node_, Text
 from protocols.errors import UNREADABLE
 from protocols.guard import Members
 from protocols.jobspec import JobSpec
@@ -75,6 +75,8 @@ class ServiceDefinition(msgspec.Struct, frozen=True, array_like=True):
     """Whether only satellites are invited as guardians, as decided at the start."""
     version: Count = 1
     """The number of the program in `spec`, which grows with each update."""
+    project: Text = ""
+    """The name of the project whose table has last described the service, or ""."""
 
     def __post_init__(self) -> None:
         if fault := key_fault(self.spec, "a service"):
