@@ -6,11 +6,13 @@ disk until an application has read it.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import Annotated, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import LETTER_BYTES_MAX, Code, Count, Name, Nanoseconds, Packet_
 
 INBOX = "inbox"
@@ -20,7 +22,13 @@ LETTER_LIFETIME_S = 7 * 86_400.0
 """Default lifetime of a letter, in seconds, which is also the maximum."""
 
 STREAM_PASSED = "stream-passed"
-"""Code of a letter that can never be read in order, because its stream is past its number."""
+"""Code of a letter that can never be read, because its stream or its sender is past its number."""
+
+RECEIPTS_UNCONFIRMED = "receipts-unconfirmed"
+"""Code of a letter that waits until its sender has reported earlier letters as settled."""
+
+PENDING_MAX = 2_048
+"""Maximum number of undelivered letters that `LettersSettled` lists."""
 
 DISK_EPOCH_LIMIT = 1 << 53
 """Highest epoch of a disk. Up to it, JavaScript's numbers are exact."""
@@ -29,12 +37,12 @@ DiskEpoch: TypeAlias = Annotated[int, Meta(ge=0, le=DISK_EPOCH_LIMIT)]
 """The random identity of the disk that numbered a letter, or 0 if it is unknown."""
 
 
-class Letter(msgspec.Struct, frozen=True, array_like=True, tag="letter"):
+class Letter(LastFieldOptional, frozen=True, array_like=True, tag="letter"):
     """A durable message from an application on one node to an application on another.
 
     Letters in the same stream are delivered in the order of `number`. A letter is held back until
     the letter numbered `after` is deliverable, or until `gap_until`. For a letter outside any
-    stream, these three fields are 0.
+    stream, the latter two fields are 0.
     """
 
     id: Packet_
@@ -48,16 +56,23 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, tag="letter"):
     stream: Name = ""
     """Name of the sender's ordered stream that the letter belongs to, or "" if it is unordered."""
     number: Count = 0
-    """Sequence number of the letter in its stream. Numbers increase, but may have gaps."""
+    """Sequence number of the letter among all of its epoch. Numbers increase, but may have gaps."""
     after: Count = 0
     """Number of the latest earlier letter in the stream that is still unacknowledged, or 0."""
     gap_until: Nanoseconds = 0
     """Mission time by which all earlier letters of the stream have arrived or expired."""
     epoch: DiskEpoch = 0
-    """Identity of the disk that gave `number`. It is 0 outside a stream and up to release 0.5.0."""
+    """Identity of the disk that gave `number`. Release 0.11.0 sends 0 for both outside a stream."""
+    will_report: bool | None = None
+    """True if the sender sends `LettersSettled` on request. Release 0.11.0 omits this field."""
+
+    @property
+    def reported_epoch(self) -> int:
+        """The epoch whose `LettersSettled` will cover this letter, or 0 if none will."""
+        return self.epoch if self.will_report else 0
 
 
-class Receipt(msgspec.Struct, frozen=True, array_like=True, tag="receipt"):
+class Receipt(LastFieldOptional, frozen=True, array_like=True, tag="receipt"):
     """The receiver's end-to-end acknowledgement of a letter.
 
     It is sent to the letter's sender in a packet that is not durable.
@@ -70,7 +85,28 @@ class Receipt(msgspec.Struct, frozen=True, array_like=True, tag="receipt"):
 
     `stream-passed` is final. After any other code, the sender retries later.
     """
+    wants_report: bool | None = None
+    """True if the receiver asks for `LettersSettled` about the letter's epoch, or else omitted."""
 
 
-LetterMessage: TypeAlias = Letter | Receipt
+class LettersSettled(msgspec.Struct, frozen=True, array_like=True, tag="letters-settled"):
+    """A sender's report of the letters to the receiver that it will never send again.
+
+    The receiver may forget their ids, and refuses a later copy with `stream-passed`.
+    """
+
+    epoch: DiskEpoch
+    """The epoch of the letters."""
+    through: Count
+    """The highest number that the report covers."""
+    pending: Annotated[tuple[Count, ...], Meta(max_length=PENDING_MAX)]
+    """The numbers that it does not cover, as their letters are still sent, in ascending order."""
+
+    def covers(self, number: int) -> bool:
+        """Return whether the letter with this number is settled."""
+        index = bisect_left(self.pending, number)
+        return number <= self.through and number not in self.pending[index : index + 1]
+
+
+LetterMessage: TypeAlias = Letter | Receipt | LettersSettled
 """Any message on packet port "letter"."""

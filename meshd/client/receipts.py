@@ -9,7 +9,7 @@ from meshd.base.escaping import for_terminal
 from meshd.client.connection import Client
 from meshd.cluster.disk_faults import DISK_FAULTS
 from protocols.errors import MeshError
-from protocols.letter import STREAM_PASSED
+from protocols.letter import RECEIPTS_UNCONFIRMED, STREAM_PASSED
 
 FIRST_POLL_S = 2.0
 """Duration of the first long poll for a receipt, which reports a refusal soon. It then doubles."""
@@ -18,6 +18,7 @@ _REFUSALS = {
     "port-full": "that port is full of unread letters; check its name and that a program reads it",
     "share-full": "its mailbox is full of unread letters from this node",
     "mailbox-full": "its mailbox is full",
+    RECEIPTS_UNCONFIRMED: "it waits for this node to confirm the receipts of earlier letters",
     **{code: f"on that node, {words.symptom}" for code, words in DISK_FAULTS.items()},
 }
 """Explanations of the codes with which a receiver temporarily refuses a letter."""
@@ -50,7 +51,7 @@ def await_receipt(
         answer = client.patient(poll_s).get(path, {"wait_s": str(poll_s)})
     if answer.get("refused") == STREAM_PASSED:
         message = (
-            f"{node} refuses letter {answer['letter']}, because its stream is already past it; "
+            f"{node} refuses letter {answer['letter']}, because it is already past its number; "
             "send it again unless it has been read"
         )
         raise MeshError(STREAM_PASSED, message)

@@ -183,11 +183,12 @@ def _queued(peer: GossipPeer) -> int:
 
 def _letters(node: Node) -> tuple[Usage, ...]:
     usage = node.letters.mailbox.usage()
+    remembered = node.letters.mailbox.tombstones.largest_load()
     return (
         ("letters posted", node.letters.outbox.count, quotas.BOX_LETTERS_MAX),
         ("letters unread", usage.letters, quotas.BOX_LETTERS_MAX),
         ("bytes unread", usage.letter_bytes, quotas.BOX_BYTES_MAX),
-        ("letters remembered", usage.remembered, mailbox.TAKEN_MAX),
+        ("letters remembered", remembered, mailbox.TAKEN_MAX + quotas.SHARE_LETTERS_MAX),
         ("streams", usage.streams, mailbox.STREAMS_MAX),
     )
 

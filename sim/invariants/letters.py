@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from typing import TypeAlias
 
 from meshd.core import Effect, LetterArrived, LetterKept, LetterPosted, LetterSettled
-from meshd.network.letters.mailbox import MAIL_ROW, STREAM_ROW, TAKEN_ROW, StoredLetter
+from meshd.network.letters.mailbox import MAIL_ROW, STREAM_ROW, StoredLetter
 from meshd.network.letters.outbox import LETTER_ROW
+from meshd.network.letters.tombstones import SETTLED_ROW, TAKEN_ROW
 from meshd.node.subscribers import Part
 from protocols.types import NodeId, PacketId
 from sim.engine.disk_loss import DiskLoss
@@ -99,6 +101,13 @@ class LetterDelivery(Invariant):
 def had_mail(loss: DiskLoss, source: NodeId, letter: PacketId) -> bool:
     """Return whether the lost rows of a receiver include a readable letter or its tombstone."""
     rows = (row for key, row in loss.rows.items() if key.startswith(MAIL_ROW.prefix))
-    return f"{TAKEN_ROW.prefix}{source}/{letter}" in loss.rows or any(
-        MAIL_ROW.decode(row).letter.id == letter for row in rows
+    return (
+        f"{TAKEN_ROW.prefix}{source}/{letter}" in loss.rows
+        or any(MAIL_ROW.decode(row).letter.id == letter for row in rows)
+        or has_report(loss.rows, source)
     )
+
+
+def has_report(keys: Iterable[str], source: NodeId) -> bool:
+    """Return whether a receiver's rows have a sender's report in place of some tombstones."""
+    return any(key.startswith(f"{SETTLED_ROW.prefix}{source}/") for key in keys)

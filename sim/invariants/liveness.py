@@ -33,7 +33,7 @@ from sim.engine.simulator import Simulator
 from sim.invariants.bounds import check_running_sums
 from sim.invariants.invariant import Violation, require
 from sim.invariants.leftovers import Leftovers
-from sim.invariants.letters import had_mail
+from sim.invariants.letters import had_mail, has_report
 from sim.invariants.packets import count_packets
 from sim.invariants.sky import check_versions_spread
 from sim.invariants.stuck_jobs import jobs_awaiting_room
@@ -458,6 +458,8 @@ def _delivered(
     if not (simulator.revoked | simulator.absent).isdisjoint((sender.name, receiver.name)):
         return  # The mesh has been told to carry nothing for a revoked or retired node.
     there = receiver.node is not None and receiver.node.letters.mailbox.knows(sender.id, name)
+    # `LetterDelivery` has checked that a letter which a report has replaced was readable.
+    there = there or (letter.state == "ok" and has_report(receiver.rows, sender.id))
     # The state stays "sending" if the sender crashed between deleting the row and reporting.
     reported = letter.state in ("ok", "sending")
     is_fine = there and reported

@@ -133,7 +133,11 @@ WIRE_CODES: dict[str, tuple[str, str]] = {
     "port-full": ("`Receipt`", "The destination port has too many unread letters."),
     "stream-passed": (
         "`Receipt`",
-        "The letter's stream is already past its number, and its id is unknown.",
+        "The letter's id is unknown, and its stream or a `LettersSettled` is past its number.",
+    ),
+    "receipts-unconfirmed": (
+        "`Receipt`",
+        "The receiver remembers too many read letters of this sender, and needs `LettersSettled`.",
     ),
     "share-full": ("`Receipt`", "The receiver has too many unread letters from this sender."),
     "disk-full": ("`Receipt`, `Decline`, `Failure`", "The receiver's disk is full."),

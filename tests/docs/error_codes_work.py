@@ -466,8 +466,12 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Check the port's name. The sender retries automatically.",
         ),
         "stream-passed": (
-            "The letter's stream is already past it, so it cannot be read in order.",
+            "The letter's stream is already past it, or a restored sender had settled it before.",
             "Send it again unless it has been read.",
+        ),
+        "receipts-unconfirmed": (
+            "The receiver remembers too many read letters that the sender may still repeat.",
+            "The sender confirms their receipts and retries automatically.",
         ),
         "share-full": (
             "The receiver has too many unread letters from this sender.",

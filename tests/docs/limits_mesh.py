@@ -91,6 +91,12 @@ PACKETS = (
         "share-full",
     ),
     Limit(
+        "read letters from one sender that it has not reported as settled",
+        "meshd.network.letters:TAKEN_MAX",
+        "",
+        "receipts-unconfirmed",
+    ),
+    Limit(
         "unread letters in a mailbox (all mailbox limits but those of a whole port also apply to "
         "the outbox, with `letters-full`)",
         "meshd.network.letters:BOX_LETTERS_MAX",

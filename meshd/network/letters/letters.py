@@ -25,7 +25,7 @@ from meshd.network.letters.outbox import LETTER_PORT, LetterOutbox
 from meshd.network.letters.receipts import ReceiptSender
 from meshd.routing.router import Router
 from protocols.errors import ProtocolError
-from protocols.letter import Letter, Receipt
+from protocols.letter import Letter, LettersSettled, Receipt
 from protocols.types import Instant, NodeId, PacketId
 
 
@@ -84,7 +84,8 @@ class Letters:
             return [refusal(arrived.source, error)]
         if isinstance(message, Receipt):
             return self.outbox.on_receipt(arrived.source, message, now)
-        assert isinstance(message, Letter)
+        if isinstance(message, LettersSettled):
+            return self.mailbox.tombstones.settle(arrived.source, message)
         code = self._disk.code
         effects = list[Effect]()
         if not code:
@@ -93,10 +94,14 @@ class Letters:
         is_new = code == "ok" and any(isinstance(effect, LetterArrived) for effect in effects)
         if is_new or not code:
             return self._with_receipts(effects, now, message.id if arrived.is_urgent else None)
-        receipt = self._receipts.send(
-            arrived.source, message.id, code, now, is_urgent=bool(arrived.is_urgent)
-        )
-        return [*effects, receipt]
+        is_urgent = bool(arrived.is_urgent)
+        return [*effects, self._receipt(arrived.source, message, code, now, is_urgent=is_urgent)]
+
+    def _receipt(
+        self, source: NodeId, letter: Letter, code: str, now: Instant, *, is_urgent: bool
+    ) -> Effect:
+        receipt = Receipt(letter.id, code, self.mailbox.wants_report(source, letter) or None)
+        return self._receipts.send(source, receipt, now, is_urgent=is_urgent)
 
     def _with_receipts(
         self, effects: list[Effect], now: Instant, urgent: PacketId | None = None
@@ -111,10 +116,8 @@ class Letters:
             if isinstance(effect, LetterArrived):
                 stored = self.mailbox.find(effect.number)
                 assert stored is not None
-                letter = stored.letter.id
+                is_urgent = stored.letter.id == urgent
                 receipts.append(
-                    self._receipts.send(
-                        stored.source, letter, "ok", now, is_urgent=letter == urgent
-                    )
+                    self._receipt(stored.source, stored.letter, "ok", now, is_urgent=is_urgent)
                 )
         return effects + receipts

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import heapq
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -12,14 +11,24 @@ import msgspec
 from meshd.cluster.clocks import CORRECTION_MAX_NS
 from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Effect, LetterArrived, Persist
-from meshd.core.rows import RowKind, RowPolicy, decode_count, decode_time, packed
+from meshd.core.rows import RowKind, RowPolicy, decode_count, packed
 from meshd.network.letters.quotas import LetterQuotas
+from meshd.network.letters.tombstones import Tombstones
 from protocols.bounds import NANOSECONDS_MAX, Count
-from protocols.letter import LETTER_LIFETIME_S, STREAM_PASSED, DiskEpoch, Letter
+from protocols.letter import LETTER_LIFETIME_S, RECEIPTS_UNCONFIRMED, STREAM_PASSED, DiskEpoch, Letter
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
 
 TAKEN_MAX = 16_384
-"""Maximum number of tombstones, which mark read letters to reject duplicates."""
+"""Number of one sender's read letters that are remembered before its new letters must wait.
+
+Release 0.11.0 never reports its letters as settled, so its oldest tombstone is evicted instead.
+"""
+
+REPORT_AFTER = 1_024
+"""Number of tombstones in one epoch from which its sender is asked for `LettersSettled`."""
+
+CROWDED_REPORT_AFTER = 32
+"""The value that replaces `REPORT_AFTER` while all senders together have `TAKEN_MAX` tombstones."""
 
 LIFETIME_MAX_NS = round(LETTER_LIFETIME_S) * SECOND
 """Longest lifetime of a letter."""
@@ -29,10 +38,6 @@ STREAMS_MAX = 1_024
 
 EPOCHS_MAX = 4
 """Maximum number of a sender's epochs for which one stream's position is tracked."""
-
-
-TAKEN_ROW = RowKind("mail-taken/", decode_time, RowPolicy.REWRITTEN)
-"""The stored tombstones of read letters. Each holds its own expiry time."""
 
 STREAM_ROW = RowKind("mail-stream/", decode_count, RowPolicy.REWRITTEN)
 """The stored rows that hold the last released position of each stream."""
@@ -99,8 +104,7 @@ class Mailbox:
         """The sequence number of the letter that each stream has released last, in any epoch."""
         self._epochs: dict[Stream, dict[int, int]] = {}
         """The last released number of each stream by epoch, least recently active epoch first."""
-        self._taken: dict[LetterKey, Instant] = {}
-        self._expiries: list[tuple[Instant, LetterKey]] = []
+        self.tombstones = Tombstones()
         self._quotas = LetterQuotas()
         self._by_port: dict[str, dict[int, StoredLetter]] = {}
         self.refusing: dict[str, None] = {}
@@ -131,33 +135,38 @@ class Mailbox:
         """Return whether a letter is waiting to be read, or has been read and is still
         remembered.
         """
-        return (source, letter) in self._numbers or (source, letter) in self._taken
+        return (source, letter) in self._numbers or (source, letter) in self.tombstones
+
+    def wants_report(self, source: NodeId, letter: Letter) -> bool:
+        """Return whether a letter's receipt should ask its sender for `LettersSettled`."""
+        epoch = letter.reported_epoch
+        count_min = CROWDED_REPORT_AFTER if len(self.tombstones) >= TAKEN_MAX else REPORT_AFTER
+        is_many = self.tombstones.count(source, epoch) >= count_min
+        return bool(epoch) and (is_many or self.tombstones.load(source) >= TAKEN_MAX)
 
     def ports(self) -> dict[str, int]:
         """Return the number of unread letters for each port that has any."""
         return {port: len(letters) for port, letters in self._by_port.items()}
 
     def usage(self) -> MailboxUsage:
-        return MailboxUsage(*self._quotas.total, len(self._taken), len(self._last_read))
+        return MailboxUsage(*self._quotas.total, len(self.tombstones), len(self._last_read))
 
     def next_deadline(self) -> Instant | None:
         times = [self._gap_ends_at(early[min(early)]) for early in self._early.values()]
-        if self._expiries:
-            times.append(self._first_forgotten_at())
+        if (forgotten_at := self._first_forgotten_at()) is not None:
+            times.append(forgotten_at)
         return min(times, default=None)
 
     # --- changes ----------------------------------------------------------------------------------
 
-    def restore(self, rows: Iterable[tuple[str, bytes]]) -> None:
+    def restore(self, rows: Sequence[tuple[str, bytes]]) -> None:
+        self.tombstones.restore(rows)
         for key, value in rows:
             if key.startswith(MAIL_ROW.prefix):
                 number = int(key[len(MAIL_ROW.prefix) :], 16)
                 self._enter(number, MAIL_ROW.decode(value))
             elif key.startswith(EARLY_ROW.prefix):
                 self._keep_early(EARLY_ROW.decode(value))
-            elif key.startswith(TAKEN_ROW.prefix):
-                source, _, letter = key[len(TAKEN_ROW.prefix) :].partition("/")
-                self._remember((NodeId(source), PacketId(letter)), TAKEN_ROW.decode(value))
             elif key.startswith(STREAM_ROW.prefix):
                 source, _, stream = key[len(STREAM_ROW.prefix) :].partition("/")
                 self._last_read[NodeId(source), stream] = STREAM_ROW.decode(value)
@@ -197,8 +206,11 @@ class Mailbox:
         if held is not None and held.letter.id == letter.id:
             effects = [self._drop_early(held), *self._place(_merged(held, stored), now)]
             return "ok" if self.knows(source, letter.id) else "", effects
-        if letter.stream and letter.number <= self._position(stream, letter.epoch):
+        is_passed = letter.stream and letter.number <= self._position(stream, letter.epoch)
+        if is_passed or self.tombstones.is_settled(source, letter):
             return STREAM_PASSED, []
+        if letter.reported_epoch and self.tombstones.load(source) >= TAKEN_MAX:
+            return RECEIPTS_UNCONFIRMED, []
         if code := self._quotas.refusal(source, letter.port, len(letter.body)):
             if letter.port in self._by_port:
                 self.refusing[letter.port] = None
@@ -226,11 +238,12 @@ class Mailbox:
             del self._by_port[port]
         # A sender whose clock was behind may postpone the expiry, by less than the lifetime.
         until = min(stored.letter.expires_at + LIFETIME_MAX_NS + CORRECTION_MAX_NS, NANOSECONDS_MAX)
-        self._remember(key, until)
-        rows = [Persist(_mail_key(number), None), Persist(_taken_key(key), str(until).encode())]
+        effects = self.tombstones.add(stored.source, stored.letter, until)
+        if self.tombstones.count(stored.source, 0) > TAKEN_MAX:
+            effects += self.tombstones.evict_unreported(stored.source)
         if number == self._last_number:
-            rows.append(Persist(NUMBER_ROW.prefix, str(number).encode()))
-        return [*rows, *self._forget_oldest()]
+            effects.append(Persist(NUMBER_ROW.prefix, str(number).encode()))
+        return [Persist(_mail_key(number), None), *effects]
 
     def wake(self, now: Instant) -> list[Effect]:
         """Release held-back letters whose predecessors have expired, and drop expired
@@ -239,8 +252,8 @@ class Mailbox:
         effects: list[Effect] = []
         for stream in list(self._early):
             effects += self._admit_next(stream, now)
-        while self._expiries and self._first_forgotten_at() <= now:
-            effects += self._forget(heapq.heappop(self._expiries)[1])
+        while (forgotten_at := self._first_forgotten_at()) is not None and forgotten_at <= now:
+            effects += self.tombstones.expire_first()
         return effects
 
     # --- streams ----------------------------------------------------------------------------------
@@ -351,29 +364,16 @@ class Mailbox:
         number = self._numbers.get(key)
         if number is not None:
             return Persist(_mail_key(number), msgspec.msgpack.encode(self._unread[number]))
-        if key in self._taken:
-            return Persist(_taken_key(key), str(self._taken[key]).encode())
-        return None
+        return self.tombstones.row(*key) if key in self.tombstones else None
 
-    def _remember(self, key: LetterKey, until: Instant) -> None:
-        self._taken[key] = until
-        heapq.heappush(self._expiries, (until, key))
-
-    def _first_forgotten_at(self) -> Instant:
+    def _first_forgotten_at(self) -> Instant | None:
         """Return when the next tombstone goes, which is never during the probation of a jump.
 
         Its date may be far in the past if both clocks were behind when the letter arrived.
         """
-        return max(self._steady.surely_at(self._expiries[0][0]), self._steady.probation_ends_at)
-
-    def _forget_oldest(self) -> list[Effect]:
-        if len(self._taken) <= TAKEN_MAX:
-            return []
-        return self._forget(heapq.heappop(self._expiries)[1])
-
-    def _forget(self, key: LetterKey) -> list[Effect]:
-        self._taken.pop(key, None)
-        return [Persist(_taken_key(key), None)]
+        if (expiry := self.tombstones.next_expiry()) is None:
+            return None
+        return max(self._steady.surely_at(expiry), self._steady.probation_ends_at)
 
 
 def _may_be_one_disk(epoch: int, other: int) -> bool:
@@ -400,7 +400,3 @@ def _early_key(stored: StoredLetter) -> str:
 
 def _stream_key(prefix: str, stream: Stream) -> str:
     return f"{prefix}{stream[0]}/{stream[1]}"
-
-
-def _taken_key(key: LetterKey) -> str:
-    return f"{TAKEN_ROW.prefix}{key[0]}/{key[1]}"

@@ -1,4 +1,4 @@
-"""The epoch and the sequence numbers that a sender gives to the letters of its streams.
+"""The epoch and the sequence numbers that a sender gives to its letters.
 
 The epoch is a random identity of the sender's disk, like the producer id in Kafka. Numbers are
 comparable only within one epoch, so a sender that has lost its disk starts its streams anew.
@@ -20,10 +20,10 @@ from protocols.letter import DISK_EPOCH_LIMIT, DiskEpoch
 from protocols.types import MILLISECOND, Instant
 
 EPOCH_ROW = RowKind("letter-epoch", json.Decoder(DiskEpoch).decode, RowPolicy.REWRITTEN)
-"""The stored row that holds this disk's epoch, from its first letter in a stream on."""
+"""The stored row that holds this disk's epoch, from its first letter on."""
 
 COUNT_ROW = RowKind("letter-count", decode_count, RowPolicy.REWRITTEN)
-"""The stored row that holds the highest reserved sequence number for stream letters."""
+"""The stored row that holds the highest reserved sequence number for letters."""
 
 RESTORED_COUNT_ROW = RowKind("letter-count-restored", decode_count, RowPolicy.REWRITTEN)
 """A row that releases up to 0.11.0 stored after a restore. Nothing reads it."""
@@ -42,11 +42,12 @@ COUNT_START_MAX = (1 << 40) - (1 << 34)
 
 
 class StreamNumbering:
-    """One counter for all streams of a sender, so a stream's numbers increase but may have gaps.
+    """One counter for all letters of a sender, so a stream's numbers increase but may have gaps.
 
     Attributes:
         epoch: The epoch of the latest letter, or 0 if the next letter begins a new one.
-        count: The number of the latest letter.
+        count: The number after which the next letter's comes.
+        used: The highest number that a letter may have. Not even a restart repeats one up to it.
     """
 
     def __init__(self, steady: SteadyClock, rng: Random) -> None:
@@ -54,6 +55,7 @@ class StreamNumbering:
         self._rng = rng
         self.epoch = 0
         self.count = 0
+        self.used = 0
         self._reserved = 0
         self._ahead_ns = 0
         """The steady clock's offset when the count was last raised to the clock."""
@@ -61,7 +63,7 @@ class StreamNumbering:
     def restore(self, rows: dict[str, bytes], now: Instant) -> None:
         """Continue from the stored `NUMBERING_ROWS`, or from the clock if that is further."""
         self.epoch = EPOCH_ROW.read_one(rows.items()) or 0
-        self.count = COUNT_ROW.read_one(rows.items()) or 0
+        self.count = self.used = COUNT_ROW.read_one(rows.items()) or 0
         self._catch_up(now)
 
     def advance(self, now: Instant) -> list[Effect]:
@@ -72,7 +74,7 @@ class StreamNumbering:
             rows.append(Persist(EPOCH_ROW.prefix, str(self.epoch).encode()))
         if self._steady.ahead_ns != self._ahead_ns and not self._steady.unconfirmed_ns:
             self._catch_up(now)  # The node started with a wrong date, which has been corrected.
-        self.count += 1
+        self.count = self.used = self.count + 1
         if self.count > self._reserved:
             self._reserved = self.count + COUNT_BLOCK - 1
             rows.append(Persist(COUNT_ROW.prefix, str(self._reserved).encode()))

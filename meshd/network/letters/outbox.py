@@ -23,6 +23,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
 )
+from meshd.core.commits import WRITE_BARRIER
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.network.letters.numbering import NUMBERING_ROWS, StreamNumbering
 from meshd.network.letters.quotas import LetterQuotas
@@ -32,10 +33,10 @@ from meshd.routing.router import Router
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
-from protocols.letter import STREAM_PASSED, Letter, Receipt
+from protocols.letter import PENDING_MAX, STREAM_PASSED, Letter, LettersSettled, Receipt
 from protocols.packet_labels import PacketLabel
 from protocols.priority import Priority
-from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
+from protocols.types import HOUR, SECOND, Duration, Instant, NodeId, PacketId
 
 LETTER_PORT = "letter"
 """Packet port that carries letters and their receipts."""
@@ -83,6 +84,11 @@ It gives gossip time to tell the receiver about the return route for the receipt
 LETTER_OVERHEAD_BYTES = PACKET_OVERHEAD_BYTES + 120
 """Typical size of an empty letter or of a receipt on a link, with its acknowledgement."""
 
+REPORT_PAUSE_NS = SECOND
+"""Minimum time between two `LettersSettled`, for which a whole burst of receipts may ask."""
+
+REPORT_LIFETIME_NS = 6 * HOUR
+"""Time to live of a `LettersSettled`, which may have to wait for the next pass."""
 
 PACKET_NONCE_BITS = 24
 """Random bits in the ids of packets on `LETTER_PORT`. A collision costs one retransmission."""
@@ -159,6 +165,8 @@ class LetterOutbox:
         self._letter_of_packet: dict[PacketId, PacketId] = {}
         """Map from the id of each packet in flight to the id of the letter that it carries."""
         self._numbering = StreamNumbering(cluster.steady, rng)
+        self._reported_at: Instant | None = None
+        """The steady time of the latest `LettersSettled`."""
 
     @property
     def count(self) -> int:
@@ -215,11 +223,9 @@ class LetterOutbox:
         if refusal:
             return [LetterSettled(event.letter, event.destination, refusal)]
         letter = Letter(event.letter, event.port, event.body, now + event.lifetime_ns, event.stream)
-        rows: list[Effect] = []
-        if event.stream:
-            numbering = self._numbering
-            rows += numbering.advance(now)
-            letter = msgspec.structs.replace(letter, number=numbering.count, epoch=numbering.epoch)
+        numbering = self._numbering
+        rows = numbering.advance(now)
+        letter = msgspec.structs.replace(letter, number=numbering.count, epoch=numbering.epoch)
         posted = PostedLetter(
             event.destination, letter, self._cluster.steady.ahead_ns, event.is_urgent
         )
@@ -256,6 +262,36 @@ class LetterOutbox:
         sending = self._sending.get(receipt.letter)
         if sending is None or sending.posted.destination != source:
             return []
+        effects = self._on_verdict(sending, receipt, now)
+        return effects + self._report(sending.posted, now) if receipt.wants_report else effects
+
+    def _report(self, posted: PostedLetter, now: Instant) -> list[Effect]:
+        """Tell a letter's receiver which letters of that epoch it will never get from here again.
+
+        The report is not retransmitted, because the receiver asks with each receipt until it has
+        one. It waits for the commit, as a crash could otherwise bring a settled letter back.
+        """
+        steady = self._cluster.steady.read(now)
+        if self._reported_at is not None and 0 <= steady - self._reported_at < REPORT_PAUSE_NS:
+            return []
+        self._reported_at = steady
+        node = posted.destination
+        epoch = posted.letter.epoch
+        letters = (each.posted.letter for each in self.view() if each.posted.destination == node)
+        pending = sorted(each.number for each in letters if each.epoch == epoch)
+        through = self._numbering.used if epoch == self._numbering.epoch else posted.letter.number
+        if len(pending) > PENDING_MAX:
+            through = min(through, pending[PENDING_MAX] - 1)
+        report = LettersSettled(epoch, through, tuple(pending[:PENDING_MAX]))
+        payload = protocols.LETTER.encode(report)
+        packet = self._ids.next(now)
+        offer = PayloadOffered(
+            packet, node, LETTER_PORT, payload, REPORT_LIFETIME_NS, priority=Priority.INTERACTIVE
+        )
+        return [WRITE_BARRIER, offer]
+
+    def _on_verdict(self, sending: LetterInTransit, receipt: Receipt, now: Instant) -> list[Effect]:
+        source = sending.posted.destination
         if receipt.code == "ok":
             self._extend_waits_behind(sending, now)
             return self._settle(sending, "ok")
@@ -472,7 +508,8 @@ class LetterOutbox:
         `gap_until` is the time by which all such letters will have expired. A letter whose date a
         jump has passed keeps its place, because the clock may yet be set right.
         """
-        letter = msgspec.structs.replace(posted.letter, expires_at=self.expires_at(posted))
+        expires_at = self.expires_at(posted)
+        letter = msgspec.structs.replace(posted.letter, expires_at=expires_at, will_report=True)
         if not letter.stream:
             return letter
         earlier = [

@@ -53,7 +53,7 @@ class ReceiptSender:
         self._waiting: OrderedDict[_Delivery, None] = OrderedDict()
 
     def send(
-        self, sender: NodeId, letter: PacketId, code: str, now: Instant, *, is_urgent: bool = False
+        self, sender: NodeId, receipt: Receipt, now: Instant, *, is_urgent: bool = False
     ) -> PayloadOffered:
         """Return the effect that sends a receipt. A refusal is sent once, since it may not last.
 
@@ -61,12 +61,12 @@ class ReceiptSender:
             is_urgent: Whether the receipt overtakes the letters that wait in its direction.
         """
         packet = self._ids.next(now)
-        if code == "ok":
-            self._sent[packet] = delivery = _Delivery(sender, letter, is_urgent)
+        if receipt.code == "ok":
+            self._sent[packet] = delivery = _Delivery(sender, receipt.letter, is_urgent)
             self._waiting.pop(delivery, None)
             if len(self._sent) > RECEIPTS_MAX:
                 self._sent.popitem(last=False)
-        payload = protocols.LETTER.encode(Receipt(letter, code))
+        payload = protocols.LETTER.encode(receipt)
         lifetime_ns = self._cluster.pace.stretch(RECEIPT_LIFETIME_NS)
         priority = Priority.CONTROL if is_urgent else Priority.INTERACTIVE
         return PayloadOffered(packet, sender, LETTER_PORT, payload, lifetime_ns, priority=priority)
@@ -90,6 +90,6 @@ class ReceiptSender:
             if each.sender in delays_ns and not TRANSFER.is_gap(delays_ns[each.sender])
         ]
         return [
-            self.send(each.sender, each.letter, "ok", now, is_urgent=each.is_urgent)
+            self.send(each.sender, Receipt(each.letter, "ok"), now, is_urgent=each.is_urgent)
             for each in reachable
         ]

@@ -45,13 +45,14 @@ def test_a_letter_is_stored_then_sent_and_settled_by_its_receipt() -> None:
     a = LetterNode(A)
     b = LetterNode(B)
     (offer,) = a.post("x")
-    assert a.reported == [LetterKept(PacketId("x"))] and list(a.rows) == ["letter/x"]
+    assert a.reported == [LetterKept(PacketId("x"))]
+    assert list(a.rows) == ["letter-epoch", "letter-count", "letter/x"]
     assert (offer.destination, offer.port, offer.durable) == (B, LETTER_PORT, True)
     (receipt,) = b.get(offer, A)
     assert b.unread == ["x"] and b.reported == [LetterArrived(1, "inbox")]
     assert a.get(receipt, B) == []
     assert a.reported[-1] == LetterSettled(PacketId("x"), B, "ok")
-    assert a.rows == {} and a.machine.next_deadline() is None
+    assert list(a.rows) == ["letter-epoch", "letter-count"] and a.machine.next_deadline() is None
 
 
 def test_a_held_back_letter_does_not_skip_its_predecessor_after_a_step_of_the_clock() -> None:
@@ -161,7 +162,7 @@ def test_promises_follow_the_row_that_holds_them() -> None:
     b = LetterNode(B)
     event = LetterPosted(PacketId("x"), B, "inbox", b"hi", SECOND, "")
     kinds = [type(effect) for effect in a.machine.handle(event, T0)]
-    assert kinds == [Persist, LetterKept, PayloadOffered]
+    assert kinds == [Persist, Persist, Persist, LetterKept, PayloadOffered]
     (offer,) = LetterNode(A).post("x")
     arrived = PayloadArrived(offer.packet, A, offer.port, offer.payload, T0, (), ())
     assert [type(e) for e in b.machine.handle(arrived, T0)] == [
@@ -196,7 +197,8 @@ def test_a_letter_without_a_receipt_is_sent_again_at_growing_intervals_until_it_
         packets.add(offers[0].packet)
     assert waits == [10, 20, 40, 30]
     assert len(packets) == 4  # no packet id is reused
-    assert a.reported[-1] == LetterSettled(PacketId("x"), B, "expired") and a.rows == {}
+    assert a.reported[-1] == LetterSettled(PacketId("x"), B, "expired")
+    assert list(a.rows) == ["letter-epoch", "letter-count"]
 
 
 def test_a_lost_packet_does_not_end_its_letter() -> None:
@@ -236,7 +238,7 @@ def test_a_letter_that_was_read_is_remembered_until_it_has_expired_everywhere() 
     (offer,) = a.post("x", lifetime_s=60)
     b.get(offer, A)
     b.do(b.machine.handle(LetterTaken(1), T0))
-    assert list(b.rows) == ["mail-taken/A/x", "mail-number"]
+    assert list(b.rows) == ["mail-taken/A/x", "mail-serial/A/x", "mail-number"]
     assert b.get(offer, A, T0 + 60 * SECOND) == [] and b.unread == []
     assert b.wake() == (T0 + (7 * 86_400 + 125) * SECOND, [])
     assert list(b.rows) == ["mail-number"]
