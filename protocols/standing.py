@@ -4,6 +4,8 @@ A standing job runs one program on each file that a node publishes under a match
 origin sends a `StandingOrder` to each node that is to run it, called a member. A member announces
 its results with `StandingReport`, and keeps each until the origin has fetched it and has replied
 with `ResultsCollected`. All messages are idempotent, and are retransmitted until they are answered.
+
+An origin that has lost its record of a job, or of a member, takes it back with `StandingRecall`.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from protocols.bounds import Cid_, Code, Count, Job_, Nanoseconds
 from protocols.files import FileName
 from protocols.job import OutFiles
 from protocols.jobspec import JobSpec
-from protocols.types import Cid
+from protocols.types import Cid, JobId
 
 ORDER_PORT = "standing.order"
 """The packet port on which a member receives the messages of a standing job's origin."""
@@ -85,7 +87,7 @@ class StandingStop(msgspec.Struct, frozen=True, array_like=True, tag="halt"):
     discard: bool = False
     """Whether the member deletes its results too, and does not answer.
 
-    This is the reply to a report on a job that the origin does not know.
+    This is the reply to a report on a job that a user has removed.
     """
 
 
@@ -126,7 +128,8 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
 class StandingReport(LastFieldOptional, frozen=True, array_like=True, tag="outcomes"):
     """A member's answer to an order or a stop, and its announcement of results.
 
-    It is retransmitted in every contact while results are uncollected.
+    It is retransmitted in every contact while results are uncollected. It is also sent if no order
+    follows a new presence of the origin, and after each 13 h without a message from it.
     """
 
     optional_items = 2
@@ -177,5 +180,35 @@ class ResultsCollected(msgspec.Struct, frozen=True, array_like=True, tag="collec
     """The `task` of each result."""
 
 
-StandingMessage: TypeAlias = StandingOrder | StandingStop | StandingReport | ResultsCollected
+class StandingRecall(msgspec.Struct, frozen=True, array_like=True, tag="recall"):
+    """An origin's reply to a report on a job of which it has no record for that member.
+
+    A member that has the job answers with `RecalledOrder`. Release 0.11.0 drops this message.
+    """
+
+    job: Job_
+    """The standing job's identity."""
+
+
+class RecalledOrder(msgspec.Struct, frozen=True, array_like=True, tag="recalled"):
+    """A member's copy of a standing job, from which its origin restores the job."""
+
+    order: StandingOrder
+    """The order whose program the member runs."""
+    stopped: bool
+    """Whether the member has been told to stop the job."""
+
+    @property
+    def job(self) -> JobId:
+        return self.order.job
+
+
+StandingMessage: TypeAlias = (
+    StandingOrder
+    | StandingStop
+    | StandingReport
+    | ResultsCollected
+    | StandingRecall
+    | RecalledOrder
+)
 """Any message on the packet ports "standing.order" and "standing.outcome"."""

@@ -23,7 +23,7 @@ _NAMES = """
     results-expired revoked row-set-aside service-answered service-committed
     service-exists service-stopped services-full sky-fetch-failed sky-mismatch
     sky-not-followed sky-versions-dropped sky-versions-full standing-ended
-    standing-full standing-reset standing-result standing-result-lost
+    standing-full standing-recovered standing-reset standing-result standing-result-lost
     standing-state store-writable unknown-job
 """
 """The names in `EVENT_KINDS`, separated by white space."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from meshd.core import Effect, Note, Persist, Started
 from meshd.network.files.names import matches
 from meshd.scheduler.standing.duty import TASK_ROW, Duty
-from meshd.scheduler.standing.origin_rows import COLLECTED_ROW
+from meshd.scheduler.standing.origin_rows import COLLECTED_ROW, STANDING_JOB_ROW
 from protocols.files import SECOND_COPY, PublishedFile
 from protocols.types import Instant, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
@@ -32,13 +32,19 @@ class StandingResults(Invariant):
         self._reported: dict[tuple[int, str], set[JobId]] = {}
         """The tasks whose results have been reported, for each origin and name of a job."""
         self._forgetful: set[NodeId] = set()
+        self._identities: dict[tuple[int, str], JobId] = {}
+        """The identity of the job in each row of each origin, as it was last written."""
+        self._removed: set[JobId] = set()
 
     def after_event(self, host: Host, step: Step) -> None:
         node = host.running
         duties = node.standing_member.view()
-        if not duties and not node.standing.jobs:
+        if not duties and not node.standing.jobs and not self._identities:
             return
         rows = [effect for effect in step.effects if isinstance(effect, Persist)]
+        self._check_removals(host, step, rows)
+        if not duties and not node.standing.jobs:
+            return
         if isinstance(step.event, Started):
             self._check_restored(host, step.event, duties)
         for duty in duties if rows else ():
@@ -53,6 +59,23 @@ class StandingResults(Invariant):
                 self._written[result.outcome.task] = (host, row.key)
             elif row.key.startswith(TASK_ROW.prefix) and row.value is None and not is_discarded:
                 self._check_collected(host, JobId(row.key.removeprefix(TASK_ROW.prefix)))
+
+    def _check_removals(self, host: Host, step: Step, rows: list[Persist]) -> None:
+        """Check that a member discards a job only after its origin has deleted that job's row."""
+        if isinstance(step.event, Started):
+            for name, job in host.running.standing.jobs.items():
+                self._identities[host.index, STANDING_JOB_ROW.prefix + name] = job.row.order.job
+        for row in (each for each in rows if each.key.startswith(STANDING_JOB_ROW.prefix)):
+            if row.value is None:
+                self._removed.add(self._identities[host.index, row.key])
+            else:
+                self._identities[host.index, row.key] = STANDING_JOB_ROW.decode(row.value).order.job
+        for note in (each for each in step.effects if isinstance(each, Note)):
+            if note.code == "standing-ended" and note.fields["reason"] == "removed":
+                is_removed = note.fields["job"] in self._removed
+                require(is_removed, "only a removal discards a standing job", host.name, note)
+            elif note.code == "standing-recovered":
+                self.reached["an origin took a standing job back"] += 1
 
     def _check_restored(self, host: Host, started: Started, duties: tuple[Duty, ...]) -> None:
         """Check that a member has taken up all tasks on its disk after a restart."""

@@ -67,6 +67,8 @@ class Duty:
     row: OrderRow
     heard_at: Instant
     """Steady time of the origin's latest message, or of this node's start."""
+    remind_at: Instant
+    """Steady time at which the job is reported, in case its origin has lost it."""
     is_orphaned: bool = False
     """Whether the origin has been silent for so long that the job takes no further files."""
     sizes: dict[JobId, int] = field(default_factory=dict)

@@ -4,6 +4,9 @@ An order is soft state. It is retransmitted until its member confirms it, and re
 member restarts, so a member that has lost its disk takes the job up again. A member announces each
 result until it is collected, so the origin stores nothing about a result before it is complete.
 Results are numbered in the order of their arrival, which gives readers a cursor.
+
+Only a removal makes members delete results. An origin that has lost its store, or was restored,
+takes back each job that a member reports and that it does not know to be removed.
 """
 
 from __future__ import annotations
@@ -40,11 +43,14 @@ from meshd.network.retries import RetryQueue
 from meshd.routing.route_rates import THIN_BPS
 from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.identity import identity_of
-from meshd.scheduler.jobs.job_ids import untagged
+from meshd.scheduler.jobs.job_ids import is_tagged, parse_id
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.placement.job_keys import key_fault
 from meshd.scheduler.standing.collection import Collection
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF, standing_courier
+from meshd.scheduler.standing.ended_jobs import EndedJobs
 from meshd.scheduler.standing.origin_rows import (
     COLLECTED_ROW,
     MEMBER_ROW,
@@ -64,9 +70,11 @@ from protocols.standing import (
     ORDER_PORT,
     OUTCOMES_MAX,
     FileOutcome,
+    RecalledOrder,
     ResultsCollected,
     StandingMessage,
     StandingOrder,
+    StandingRecall,
     StandingReport,
     StandingStop,
 )
@@ -86,6 +94,9 @@ CONFIRM_DELAY_NS = 5 * SECOND
 
 REFRESH_NS = 6 * HOUR
 """Interval at which an order that has been answered is repeated, to show that its origin lives."""
+
+_STEM_KEPT = 15
+"""Number of characters of a job's name that fit before its tag in a name of 24."""
 
 _VERSION_END = 1 << 39
 """Reported version from which on a report is not outbid, so that versions fit their wire field."""
@@ -111,7 +122,11 @@ class StandingOrigin:
             me, PacketLabel.STANDING_ORDERS, ORDER_PORT, router, context.cluster
         )
         self._collection = Collection(me, context.cluster, trust, context.pins, retention)
+        self._ownership = Ownership(me, trust)
         self.jobs: dict[str, StandingJob] = {}
+        self._ended = EndedJobs()
+        self._strays: dict[str, list[CollectedResult]] = {}
+        """The stored results of each job whose own row was lost, until it is taken back."""
         self._fetching: dict[MemberProgress, None] = {}
         """The members from which results are being fetched."""
         self._confirm_at: dict[MemberProgress, Instant] = {}
@@ -190,6 +205,7 @@ class StandingOrigin:
         if job or len(self.jobs) >= STANDING_JOBS_MAX:
             return [Note("job-exists" if job else "standing-full", {"job": name})]
         job = self.jobs[name] = StandingJob(name, StandingRow(self._first_order(wanted, now), now))
+        self._strays.pop(name, None)
         rows = self._enlist(job, wanted.nodes, now)
         return [job.persist(), *rows, *self._collection.hold(job, now)]
 
@@ -211,11 +227,12 @@ class StandingOrigin:
 
         It gets a new identity, so that no delayed stop of the earlier one can end it.
         """
+        tombstone = self._ended.add(job.row.order.job, now, is_removed=False)
         deletions = [self._dismiss(member) for member in job.members.values()]
         order = replace(self._first_order(wanted, now), version=job.row.order.version + 1)
         job.row = replace(job.row, stopped=False)
         rows = self._enlist(job, wanted.nodes, now)
-        return [*deletions, *rows, *self._collection.set_order(job, order)]
+        return [*tombstone, *deletions, *rows, *self._collection.set_order(job, order)]
 
     def _dismiss(self, member: MemberProgress) -> Persist:
         """End all work for a member, and return the deletion of its row."""
@@ -265,19 +282,21 @@ class StandingOrigin:
         del self.jobs[job.name]
         self._collection.remove(job)
         keys = [STANDING_JOB_ROW.prefix + job.name, *(each.key for each in job.results.values())]
-        effects: list[Effect] = [Persist(key, None) for key in keys]
+        effects = self._ended.add(job.row.order.job, now, is_removed=True)
+        effects += [Persist(key, None) for key in keys]
         for node, member in job.members.items():
             effects.append(self._dismiss(member))
             effects.append(self._courier.send(node, StandingStop(job.row.order.job, True), now))
         return persist_first(effects)
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        self._ended.restore(rows)
         for key, value in rows:
             if key.startswith(STANDING_JOB_ROW.prefix):
                 name = key.removeprefix(STANDING_JOB_ROW.prefix)
                 self.jobs[name] = StandingJob(name, STANDING_JOB_ROW.decode(value))
         results: list[CollectedResult] = []
-        for key, value in rows if self.jobs else ():
+        for key, value in rows:
             if key.startswith(COLLECTED_ROW.prefix):
                 results.append(COLLECTED_ROW.decode(value))
             elif key.startswith(MEMBER_ROW.prefix):
@@ -289,6 +308,8 @@ class StandingOrigin:
         for result in sorted(results, key=lambda result: result.number):
             if result.job in self.jobs:
                 self.jobs[result.job].add(result, self._collection.size_of(result.outcome))
+            else:
+                self._strays.setdefault(result.job, []).append(result)
         # The retention waits for a timer, by which all that share a blob have pinned it.
         self._review_at = now if self.jobs else None
         return [effect for job in self.jobs.values() for effect in self._collection.hold(job, now)]
@@ -319,20 +340,70 @@ class StandingOrigin:
             effects += self.retries.send(member, [member.row.node], order, now)
         return [WRITE_BARRIER, *effects] if effects else []
 
+    # --- jobs that this node has lost -----------------------------------------------------------
+
+    def _find(self, identity: JobId) -> StandingJob | None:
+        return next((job for job in self.jobs.values() if job.row.order.job == identity), None)
+
+    def _on_unknown(self, node: NodeId, report: StandingReport, now: Instant) -> list[Effect]:
+        """Repeat a job's removal to a member that has missed it, or else ask for its order."""
+        if self._ended.is_removed(report.job):
+            discard = StandingStop(report.job, discard=True)  # The removal may still be pending.
+            return [WRITE_BARRIER, self._courier.send(node, discard, now)]
+        has_job = report.incarnation is not None and report.state != "stopped"
+        return [self._courier.send(node, StandingRecall(report.job), now)] if has_job else []
+
+    def _take_back(self, node: NodeId, recalled: RecalledOrder, now: Instant) -> list[Effect]:
+        """Restore a job, or one more of its members, from that member's copy of the order."""
+        order = recalled.order
+        job = self._find(order.job)
+        is_known = self._ended.is_removed(order.job) or (job is not None and node in job.members)
+        is_valid = is_tagged(order.job) and order.version < _VERSION_END
+        is_valid = is_valid and (order.issued_at or 0) < _DATE_END
+        if is_known or not is_valid or key_fault(order.spec, "a standing job"):
+            return []
+        if not self._ownership.has_say(node, self._me):
+            return []
+        if job is None:
+            name = self._free_name(order.job)
+            if name is None or len(self.jobs) >= STANDING_JOBS_MAX:
+                return [Note("standing-full", {"job": order.job})]
+            stopped = recalled.stopped or order.job in self._ended
+            row = StandingRow(order, now, stopped, replaced_at=order.issued_at or 0)
+            job = self.jobs[name] = StandingJob(name, row)
+            for result in self._strays.pop(name, ()):
+                job.add(result, self._collection.size_of(result.outcome))
+        state = "stopping" if recalled.stopped else "running"
+        member = job.members[node] = MemberProgress(MemberRow(job.name, node, state))
+        member.numbers = {r.outcome.task: r.number for r in job.results.values() if r.node == node}
+        self.retries.add(member, now)
+        note = Note("standing-recovered", {"job": job.name, "node": node})
+        return [job.persist(), member.persist(), *self._collection.hold(job, now), note]
+
+    def _free_name(self, identity: JobId) -> str | None:
+        """Return a job's own name or, if a user has reused that, the name with the job's tag."""
+        parsed = parse_id(identity)
+        names = (parsed.stem, f"{parsed.stem[:_STEM_KEPT]}-{parsed.tag}")
+        return next((name for name in names if name not in self.jobs), None)
+
     # --- reports and results --------------------------------------------------------------------
 
     def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
         node = arrived.source
         try:
-            report = protocols.STANDING.decode(arrived.payload)
+            message = protocols.STANDING.decode(arrived.payload)
         except ProtocolError as error:
             return [refusal(node, error)]
-        if not isinstance(report, StandingReport) or self._trust.distrust_reason(node):
+        if self._trust.distrust_reason(node):
             return []
-        job = self.jobs.get(untagged(report.job))
-        if job is None or job.row.order.job != report.job or node not in job.members:
-            discard = StandingStop(report.job, discard=True)  # The removal may still be pending.
-            return [WRITE_BARRIER, self._courier.send(node, discard, now)]
+        if isinstance(message, RecalledOrder):
+            return self._take_back(node, message, now)
+        return self._on_report(node, message, now) if isinstance(message, StandingReport) else []
+
+    def _on_report(self, node: NodeId, report: StandingReport, now: Instant) -> list[Effect]:
+        job = self._find(report.job)
+        if job is None or node not in job.members:
+            return self._on_unknown(node, report, now)
         member = job.members[node]
         effects = self._on_incarnation(member, report)
         effects += self._on_version(job, member, report, now)

@@ -346,16 +346,6 @@ def test_the_job_goes_on_after_a_declared_restore_and_repeats_no_result(name: st
     assert_pins_match(world)
 
 
-def test_a_satellite_drops_the_job_of_an_origin_that_has_lost_its_disk() -> None:
-    world = running()
-    world.wipe(GROUND)
-    world.restart(GROUND)
-    publish(world, "images/a")
-    until(world, 106)
-    assert not world.node(SATELLITE).standing_member.view()
-    assert_pins_match(world)
-
-
 def test_limits_on_the_number_of_standing_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member, "ORDERS_MAX", 0)
     world = cabled("ab")
