@@ -105,7 +105,7 @@ class ServiceCall(LastFieldOptional, frozen=True, array_like=True, tag="service-
     wants_state: bool = False
     """Whether the receiver keeps a cut state for 10 s, so that the caller can fetch it."""
     state: Cid_ | None = None
-    """The state that the caller of a "keep" is still fetching."""
+    """The state or the ids that the caller of a "keep" is still fetching."""
     spec: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)] = b""
     """The encoded `JobSpec` of an "update".
 
@@ -236,7 +236,7 @@ class ServiceStatus(msgspec.Struct, frozen=True, array_like=True):
         return self.guardians[0] if self.role == "leader" and self.guardians else None
 
 
-class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-reply"):
+class ServiceReply(LastFieldOptional, frozen=True, array_like=True, tag="service-reply"):
     """The answer to the `ServiceCall` with the same number.
 
     The answer to an "ask" or a "stop" waits for the commit.
@@ -274,6 +274,11 @@ class ServiceReply(msgspec.Struct, frozen=True, array_like=True, tag="service-re
     """Number of committed turns that the sender's log has covered, or None if it cannot tell."""
     log_loss: Text = ""
     """The reason why `logs` may lack entries that the sender once had, or ""."""
+    request_ids: Cid_ | None = None
+    """The blob with the ids of the requests that `state` includes, for a "show" with `wants_state`.
+
+    It is kept like the state. It is omitted if there are no ids, and by release 0.11.0.
+    """
 
 
 ServiceMessage: TypeAlias = ServiceCall | ServiceReply

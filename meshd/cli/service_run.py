@@ -26,6 +26,7 @@ from meshd.client.options.service import (
 )
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.service_item import ServiceRequest
+from meshd.client.saved_state import ids_beside
 from meshd.host.adapters.terminal import print_warning, working
 from meshd.host.jobfiles.service_settings import SETTINGS
 from protocols.bounds import BLOB_BYTES_MAX
@@ -95,7 +96,7 @@ def run(
         content_of(state, BLOB_BYTES_MAX) if state else nullcontext() as first,
         working(f"starting {name}"),
     ):
-        answer = request.start(first)
+        answer = request.start(first, None if str(state) == "-" else ids_beside(state))
     print_warnings(answer)
     print_outcome(answer, _started(answer, work.options.job.turn), json)
 

@@ -32,8 +32,8 @@ from meshd.cli.output import (
 from meshd.client.connection import Client
 from meshd.client.mesh import Mesh
 from meshd.client.options.completion import complete_service
+from meshd.client.saved_state import save_state
 from meshd.client.services import answer_chunks, request_answer, request_state, service_path
-from meshd.host.adapters.output_file import write_file
 from meshd.host.adapters.terminal import (
     print_bytes,
     print_json,
@@ -282,7 +282,8 @@ def state(
     """Print or save a service's whole state.
 
     It also reads a stopped service, or the copy of a guardian without a majority, and then says
-    how old the state is. `meshd service run --state FILE` starts a service from the file.
+    how old the state is. `meshd service run --state FILE` starts a service from the file, and
+    from the request ids that are saved beside it in FILE.request-ids.
 
     Example: meshd service state bank -o saved
     """
@@ -291,12 +292,11 @@ def state(
     with working(f"fetching the state of {name}"):
         answer = request_state(client, name, parse_seconds(timeout))
     print_warnings(answer)
-    chunks = client.blob_chunks(answer["state"])
     if is_printed:
         is_stdout(out, binary=answer["text"] is None)
-        print_chunks(chunks)
+        print_chunks(client.blob_chunks(answer["state"]))
         return
-    size = write_file(Path(out), chunks)
+    size = save_state(client, answer, Path(out))
     text = f"saved the state after turn {answer['turns']} in {out} ({format_bytes(size)})"
     print_outcome(answer | {"file": out, "bytes": size}, text, json)
 

@@ -71,6 +71,8 @@ class StartService(msgspec.Struct, frozen=True, tag="StartService"):
     """Whether the request is only checked. Its result is then `ChangesPlanned`."""
     project: str | msgspec.UnsetType = msgspec.UNSET
     """The name of the project whose table describes the service, if there is one."""
+    request_ids: bytes | msgspec.UnsetType = msgspec.UNSET
+    """The encoded `SavedIds` of the requests that `state` includes. They are a stored blob too."""
 
 
 class AskService(msgspec.Struct, frozen=True, tag="AskService"):

@@ -68,6 +68,8 @@ class ServiceReported(RequestResult, frozen=True, tag="ServiceReported"):
     """The differences that the dry run of an "update" has found, in words."""
     absent: tuple[NodeId, ...] = ()
     """The nodes that could take the trial turn of that update, if none of them is in reach."""
+    request_ids: Cid | None = None
+    """The blob with the `SavedIds` of that state, for "state". Its fetch may have failed."""
 
 
 class ConfirmLeadership(msgspec.Struct, frozen=True, tag="ConfirmLeadership"):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence, Set
 
+from meshd.core import ServiceWanted
 from meshd.node.subscribers import Part
 from meshd.scheduler.replication.register import REGISTER_KEY
 from meshd.scheduler.services.guarded.group import ServiceGroup
@@ -15,6 +16,7 @@ from meshd.scheduler.services.guarded.record import (
     read_definition,
     state_in,
 )
+from meshd.scheduler.services.guarded.saved_ids import parse_ids
 from protocols.types import Cid, JobId, NodeId
 from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
@@ -38,8 +40,14 @@ class GuardedServiceSafety(Invariant):
         self._committed_rows: dict[tuple[JobId, str], bytes] = {}
         self._may_begin_alone: set[JobId] = set()
         """The services that have guardians only by default, and so need not wait for them."""
+        self._inherited: dict[JobId, int] = {}
+        """The number of request ids with which each service was started from a saved state."""
 
     def after_event(self, host: Host, step: Step) -> None:
+        for event in (step.event, *(each.event for each in host.running.requests.performed)):
+            if type(event) is ServiceWanted and event.guardians and event.request_ids:
+                newest = host.running.guarded.named(event.service)[0]
+                self._inherited[newest.id] = len(parse_ids(event.request_ids).outcomes)
         for group in host.running.guarded.view():
             if group.begins_at is not None:
                 self._may_begin_alone.add(group.id)
@@ -60,7 +68,10 @@ class GuardedServiceSafety(Invariant):
         return (len(holders) > 1 or is_alone) and 2 * len(holders) >= voters
 
     def _check_stored(self, host: Host, group: ServiceGroup) -> None:
-        result = state_in(group.raft.rows[REGISTER_KEY]).latest
+        state = state_in(group.raft.rows[REGISTER_KEY])
+        has_ids = state.with_id.count + state.without_id.count >= self._inherited.get(group.id, 0)
+        require(has_ids, "a guardian stores a saved state with its saved request ids", host.name)
+        result = state.latest
         holders = self._holders[group.id, result]
         if result.state is not None and host.id not in holders:
             holders.add(host.id)

@@ -191,6 +191,7 @@ def roots_of(node: Node) -> Counter[Cid]:
     roots += ([cid] for cid in node.recovery.pins())
     roots.append([each.listed.cid for each in node.sky.held()])
     roots += (each.row.spec.cids for each in node.services.view() if not each.row.stopped)
+    roots += ([each.row.request_ids] for each in node.services.view() if each.row.request_ids)
     roots += (group.held_blobs for group in node.guarded.view())
     return Counter(cid for cids in roots for cid in dict.fromkeys(cids))
 

@@ -96,6 +96,7 @@ PACKETS = (
         "",
         "receipts-unconfirmed",
     ),
+    Limit("undelivered letters that one such report lists", "protocols:PENDING_MAX"),
     Limit(
         "unread letters in a mailbox (all mailbox limits but those of a whole port also apply to "
         "the outbox, with `letters-full`)",

@@ -173,6 +173,10 @@ JOBS = (
         "standing-full",
     ),
     Limit(
+        "removed standing jobs of which a daemon can tell a node that was away",
+        "meshd.scheduler.standing:ENDED_JOBS_MAX",
+    ),
+    Limit(
         "standing jobs that one node runs",
         "meshd.scheduler.standing:ORDERS_MAX",
         "",
@@ -225,6 +229,15 @@ JOBS = (
     Limit(
         "removed services of which a daemon can tell a guardian that was away",
         "meshd.scheduler.services:REMOVED_SERVICES_MAX",
+    ),
+    Limit(
+        "request ids in a saved state", "meshd.scheduler.services:SAVED_IDS_MAX", "", "bad-service"
+    ),
+    Limit(
+        "size of the request ids of a saved state",
+        "meshd.scheduler.services:SAVED_BYTES_MAX",
+        "bytes",
+        "bad-service",
     ),
     Limit("turns in the log of a service", "meshd.scheduler.services:LOGGED_TURNS_MAX"),
     Limit("characters in a request to a service", "protocols:TEXT_MAX", "", "bad-request"),

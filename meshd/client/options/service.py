@@ -81,8 +81,8 @@ State = Annotated[
     typer.Option(
         "--state",
         metavar="FILE",
-        help="File with the first state, as `meshd service state` saves it, or - for stdin. It "
-        "carries no request ids. Default: an empty state.",
+        help="File with the first state, as `meshd service state` saves it, or - for stdin. Its "
+        "request ids are read from FILE.request-ids. Default: an empty state.",
     ),
 ]
 Packages = Annotated[

@@ -19,6 +19,7 @@ from meshd.client.options.service import SERVICE_OPTION_OF_KEY, ServiceOptions
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.item import ItemPlan, Planning, Record
 from meshd.client.project.metadata import dependency_warnings, python_warnings
+from meshd.client.saved_state import download_state, ids_beside
 from meshd.client.services import (
     json_interval,
     request_service,
@@ -66,18 +67,18 @@ class ServiceRequest:
         body = {"service": self.work.name, "guardians": self.work.options.guardians}
         return self._check("/v1/services/check", **body)
 
-    def start(self, state: Content | None) -> Record:
+    def start(self, state: Content | None, request_ids: Content | None) -> Record:
         """Upload the program, start the service, and return its `ServiceDetail`."""
         work = self.work
         with self._naming():
             upload(self.client, self.job.blobs)
-            settings = (self.every_s, work.options.guardians, state, work.project)
+            settings = (self.every_s, work.options.guardians, state, request_ids, work.project)
             return request_service(self.client, work.name, self.job.spec, *settings)
 
     def resume(self, wait_s: float) -> Record:
-        """Start the service from the last state of its stopped namesake."""
-        state = request_state(self.client, self.work.name, wait_s)["state"]
-        return self.start(Content.of(self.client.blob(state)))
+        """Start the service from the last state and the request ids of its stopped namesake."""
+        state = download_state(self.client, request_state(self.client, self.work.name, wait_s))
+        return self.start(Content.of(state), ids_beside(state))
 
     def check_update(self) -> Record:
         """Return the `PlannedChanges` of `update`."""
@@ -198,7 +199,8 @@ def _plan_start(
         if path and not (request.work.folder / path).is_file():
             raise InputError("missing-file", f"--state names no file: {str(path)!r}")
     first = Content.of(request.work.folder / path) if path else None
-    item.propose(planned, partial(request.start, first), is_new=True)
+    request_ids = ids_beside(request.work.folder / path) if path else None
+    item.propose(planned, partial(request.start, first, request_ids), is_new=True)
 
 
 def _keys(work: DescribedWork[ServiceOptions], warn: Callable[[str], None]) -> dict[str, Any]:

@@ -15,7 +15,13 @@ from meshd.core.rows import RowKind, RowPolicy, decode_count, packed
 from meshd.network.letters.quotas import LetterQuotas
 from meshd.network.letters.tombstones import Tombstones
 from protocols.bounds import NANOSECONDS_MAX, Count
-from protocols.letter import LETTER_LIFETIME_S, RECEIPTS_UNCONFIRMED, STREAM_PASSED, DiskEpoch, Letter
+from protocols.letter import (
+    LETTER_LIFETIME_S,
+    RECEIPTS_UNCONFIRMED,
+    STREAM_PASSED,
+    DiskEpoch,
+    Letter,
+)
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
 
 TAKEN_MAX = 16_384

@@ -185,7 +185,7 @@ def _state(
     status = report.status
     if report.state is None:
         raise MeshError("blob-missing", f"{status.name} has no state, because no turn has ended")
-    if not (yield from exchange.fetch(report.state)):
+    if not (yield from exchange.fetch(report.state, report.request_ids)):
         message = f"the state of {status.name} could not be fetched"
         raise MeshError("blob-missing", f"{message}; check this daemon's disk, or try another")
     if status.is_current and not status.is_stopped:
@@ -250,7 +250,8 @@ def _ask(
     report = _report(context, exchange, reply)
     if report.answer is not None:
         return report
-    applied = f"the request was applied in turn {report.turn} of {report.status.name}"
+    when = f"in turn {report.turn}" if report.turn else "before the start"
+    applied = f"the request was applied {when} of {report.status.name}"
     if report.state is None or report.head is None:
         report = replace(report, is_forgotten=True)
         return _warned(report, f"{applied}, but its answer is no longer kept")
@@ -389,6 +390,7 @@ def _report(
         reply.is_cut,
         reply.answer,
         spec=reply.spec,
+        request_ids=reply.request_ids,
     )
 
 

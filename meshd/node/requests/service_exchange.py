@@ -100,35 +100,43 @@ class ServiceExchange:
             return self._unknown_outcome()
         return self._final_reply() or (reply if reply and reply.code == "blob-missing" else None)
 
-    def fetch(self, state: Cid) -> Procedure[bool]:
-        """Fetch the state of the last call's reply, and return whether it is now leased here.
+    def fetch(self, state: Cid, request_ids: Cid | None = None) -> Procedure[bool]:
+        """Fetch the blobs of the last call's reply, and return whether its state is leased here.
 
         A transfer may outlast the request's timeout for as long as it advances.
         """
         context = self._context
         blobs = context.node.blobs
+        cids = (state, request_ids) if request_ids else (state,)
         source = next(node for node, reply in self._replies().items() if reply.state == state)
         guardians = tuple(each.node for each in self.status.guardians if each.node != context.me)
         holders = tuple(dict.fromkeys((context.me, source)))
-        number = self._calls.next_number(context.clock.now())
-        keep = ServiceCalled(holders, ServiceCall(number, "keep", self.search.service, state=state))
-        yield keep
-        if state not in blobs.pins:
-            # In a lattice the call may have gone to a site, but a fetch needs a node's id.
-            known = (each for each in (*self.status.guardians, self.status.home) if each)
-            sites = {site_address(each.site): each.node for each in known if each.site is not None}
-            source = sites.get(source, source)
-            yield BlobWanted(state, source, FETCH_NS, fallbacks=guardians, owner=OwnerKind.DOWNLOAD)
+        yield from self._keep(holders, cids)
+        # In a lattice the call may have gone to a site, but a fetch needs a node's id.
+        known = (each for each in (*self.status.guardians, self.status.home) if each)
+        sites = {site_address(each.site): each.node for each in known if each.site is not None}
+        source = sites.get(source, source)
+        for cid in (each for each in cids if each not in blobs.pins):
+            yield BlobWanted(cid, source, FETCH_NS, fallbacks=guardians, owner=OwnerKind.DOWNLOAD)
         advanced_at = None
         stall = Countdown(context, STALL_S)
-        while not (yield WaitUntil(lambda: state in blobs.pins, ROUND_S)):
-            if blobs.advanced_at(state) != advanced_at:
-                advanced_at = blobs.advanced_at(state)
+        while not (yield WaitUntil(lambda: all(cid in blobs.pins for cid in cids), ROUND_S)):
+            if (latest := list(map(blobs.advanced_at, cids))) != advanced_at:
+                advanced_at = latest
                 stall = Countdown(context, STALL_S)
-            if blobs.progress(state) is None or not (stall.left_s or self.timeout.left_s):
-                return False
-            yield keep
-        return True
+            has_failed = all(blobs.progress(cid) is None for cid in cids)
+            if has_failed or not (stall.left_s or self.timeout.left_s):
+                break
+            yield from self._keep(holders, cids)
+        return state in blobs.pins
+
+    def _keep(self, holders: tuple[NodeId, ...], cids: tuple[Cid, ...]) -> Procedure[None]:
+        """Begin or renew the leases on some blobs."""
+        for cid in cids:
+            number = self._calls.next_number(self._context.clock.now())
+            yield ServiceCalled(
+                holders, ServiceCall(number, "keep", self.search.service, state=cid)
+            )
 
     def _send(self, nodes: tuple[NodeId, ...], wait_s: float) -> Procedure[None]:
         """Send one copy of the call to each node, and wait for their replies."""

@@ -31,6 +31,7 @@ from meshd.node.requests.service_search import (
 from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.quorum_forecast import quorum_warnings
+from meshd.scheduler.services.guarded.saved_ids import parse_ids
 from meshd.scheduler.services.replies import describe_end
 from meshd.scheduler.services.service import REQUESTS_MAX, Service
 from meshd.scheduler.services.status import status_of
@@ -61,11 +62,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     warnings = check_name(request, "bad-service", "service name")
     spec, cautions = admit_turn(context, request.spec, request.every_s)
     warnings += cautions
-    if request.state:
-        warnings.append(
-            f"a saved state carries no request ids, so {name} applies a request again even if the "
-            "earlier service has processed its id"
-        )
+    warnings += _check_ids(request)
     guardians = request.guardians or context.node.guarded.default_guardians(
         spec, context.clock.now()
     )
@@ -85,7 +82,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     wanted = ServiceWanted(
         name, msgspec.msgpack.encode(spec), every_ns, request.turns, user=user, state=request.state
     )
-    wanted = replace(wanted, project=request.project)
+    wanted = replace(wanted, project=request.project, request_ids=request.request_ids)
     room = {"services without guardians at this daemon": services.room}
     if has_guardians:
         room = {"services that this daemon guards": context.node.guarded.room}
@@ -98,6 +95,25 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
         changes = describe_changes(None, spec, context.names.name_of)
         return ChangesPlanned(tuple(changes), room, warnings=tuple(warnings))
     return (yield from _begin(context, wanted, warnings))
+
+
+def _check_ids(request: StartService) -> list[str]:
+    """Refuse request ids that cannot be read, and warn if a first state may lack its own."""
+    name = request.name
+    if not request.request_ids:
+        warning = (
+            f"this state comes with no request ids, so {name} applies a request again even if an "
+            "earlier service has processed its id"
+        )
+        return [warning] if request.state else []
+    if not request.state:
+        raise InputError("bad-service", "request ids need the state that they were saved with")
+    if parse_ids(request.request_ids).state == request.state:
+        return []
+    return [
+        f"the state has changed since its request ids were saved, and {name} does not apply those "
+        "requests again; if the state lacks them, start it without the ids"
+    ]
 
 
 def _begin(

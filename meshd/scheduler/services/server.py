@@ -38,6 +38,7 @@ from meshd.scheduler.services.guarded.logs import LeaderLog
 from meshd.scheduler.services.guarded.outcomes import SEALED_IDS_MIN
 from meshd.scheduler.services.guarded.record import update_text
 from meshd.scheduler.services.guarded.removals import ServiceRemovals
+from meshd.scheduler.services.guarded.saved_ids import encode_ids
 from meshd.scheduler.services.replies import (
     abridged,
     committed_reply,
@@ -49,6 +50,7 @@ from meshd.scheduler.services.service import LOGGED_TURNS_MAX, LoggedTurn, Servi
 from meshd.scheduler.services.status import named, status_of
 from meshd.scheduler.services.unguarded import SERVICES_MAX, Services
 from protocols.bounds import GUARDIANS_MAX, ROW_BYTES_MAX
+from protocols.cid import cid_of
 from protocols.errors import UNREADABLE, MeshError
 from protocols.jobspec import JobSpec
 from protocols.service import (
@@ -252,7 +254,17 @@ class CallServer:
         return group
 
     def _on_show(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
-        return self._reply(source, call, self._shown(self._guarded_group(call), call, now), now)
+        group = self._guarded_group(call)
+        reply = self._shown(group, call, now)
+        writes: list[Effect] = []
+        if call.wants_state and reply.state:
+            rows = group.raft.pending_rows
+            if ids := encode_ids(group.newest, rows, reply.turn, reply.state):
+                cid = cid_of(ids)
+                reply = replace(reply, request_ids=cid)
+                self.leases.grant((cid,), now)
+                writes += [] if cid in self._pins else [WriteBlob(cid, 0, ids, len(ids))]
+        return writes + self._reply(source, call, reply, now)
 
     def _on_program(self, source: NodeId, call: ServiceCall, now: Instant) -> list[Effect]:
         group = self._guarded_group(call)
@@ -359,6 +371,8 @@ class CallServer:
         self, source: NodeId, service: Service, call: ServiceCall, now: Instant
     ) -> list[Effect]:
         reply = _status_reply(call, self._unguarded_status(service, now))
+        if call.wants_state and (ids := service.row.request_ids):
+            reply = replace(reply, request_ids=ids)
         return self._reply(source, call, reply, now)
 
     def _program_at_home(

@@ -41,7 +41,7 @@ RunKind: TypeAlias = Literal["turn", "trial", "update", "standby"]
 class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """The persistent record of a service, which survives a restart of the node that manages it."""
 
-    optional_items = 6
+    optional_items = 7
 
     spec: JobSpec
     """The single-shard job that each turn runs. Its placement region is the service's region."""
@@ -75,6 +75,8 @@ class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """Number of updates of the program, or None if there has been none."""
     project: str | None = None
     """The name of the project whose table has last described the service, or None."""
+    request_ids: Cid | None = None
+    """The blob with the `SavedIds` of the first state, which are kept for a later service."""
 
 
 SERVICE_ROW = RowKind("service/", packed(ServiceRow), RowPolicy.REWRITTEN)

@@ -47,6 +47,7 @@ from meshd.scheduler.services.service import (
 from meshd.scheduler.services.trials import TurnFailure
 from meshd.scheduler.services.turn_driver import LOOK_AGAIN_NS, TurnDriver
 from protocols.appended import shortened
+from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.types import Instant
 
@@ -149,6 +150,8 @@ class Services(TurnDriver[Service]):
         row = replace(row, user=wanted.user or None, project=wanted.project or None)
         if wanted.state:
             row = replace(row, state=wanted.state, stored_at=now)
+        if wanted.request_ids:
+            row = replace(row, request_ids=cid_of(wanted.request_ids))
         released = self._release_state(known) if known else []
         service = self._services[wanted.service] = Service(wanted.service, row, now, now)
         self._hold(service)
@@ -283,11 +286,12 @@ class Services(TurnDriver[Service]):
         return [Persist(SERVICE_ROW.prefix + service.name, msgpack.encode(shortened(row)))]
 
     def _hold(self, service: Service) -> None:
-        """Hold a running service's program, and an initial state. Later states are job results."""
+        """Hold a running service's program, a first state and its ids. Later states are results."""
         row = service.row
         program = () if row.stopped else row.spec.cids
         state = (row.state,) if row.state and row.maker is None else ()
-        self._scheduler.holds.declare(OwnerKind.SERVICE, service.name, (*program, *state))
+        ids = (row.request_ids,) if row.request_ids else ()
+        self._scheduler.holds.declare(OwnerKind.SERVICE, service.name, (*program, *state, *ids))
 
     def _release_state(self, service: Service) -> list[Effect]:
         """Release the last state of a stopped service."""

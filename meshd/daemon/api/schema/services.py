@@ -33,7 +33,11 @@ class StartServiceRequest(Request, frozen=True):
     it is 3 where three nodes stay in contact, and otherwise 1.
     """
     state: str | None = None
-    """Content id of an uploaded blob that is the first state. It carries no request ids."""
+    """Content id of an uploaded blob that is the first state."""
+    request_ids: str | None = None
+    """Content id of an uploaded blob with the ids of the requests that `state` includes. If null,
+    they come from a stopped service of this name whose last state is `state`.
+    """
     project: ProjectName = ""
     """Name of the project whose table describes it, which `meshd apply --prune` looks for."""
 
@@ -197,6 +201,10 @@ class ServiceDetail(ServiceSummary, kw_only=True):
     """The command of a turn. Only the request to show a service has it, if a leader is in reach."""
     program_hash: str | None = None
     """A hash of the program's command, files and packages; null if `program` is null."""
+    request_ids: str | None = None
+    """Content id of the ids of the requests that `state` includes, which is read like the state.
+    Only the request for the state has it, and only if there are any.
+    """
 
 
 class AskServiceRequest(Request, frozen=True):

@@ -44,6 +44,7 @@ from meshd.scheduler.services.guarded.record import (
     stored_records,
 )
 from meshd.scheduler.services.guarded.recruitment import Recruitment
+from meshd.scheduler.services.guarded.saved_ids import parse_ids
 from meshd.scheduler.services.guarded.state_rows import row_bytes_max, state_row
 from meshd.scheduler.services.turn_driver import LOOK_AGAIN_NS
 from meshd.scheduler.services.unguarded import SERVICES_KEPT_MAX, SERVICES_MAX
@@ -105,7 +106,7 @@ class ServiceGroups:
     def found(
         self, definition: ServiceDefinition, wanted: ServiceWanted, now: Instant
     ) -> list[Effect]:
-        """Create the group of a new service, whose only member has the initial state, if any."""
+        """Create the group of a new service, whose only member has any saved state and ids."""
         effects = self._make_room(now)
         at = now
         while (name := identity_of(JobId(definition.name), self._me, at)) in self.by_id:
@@ -114,10 +115,11 @@ class ServiceGroups:
         group.begins_at = now + wanted.patience_ns if wanted.patience_ns else None
         state = wanted.state or None
         start = TurnResult(state=state, at=now)
-        rows = {
-            DEFINITION_KEY: msgpack.encode(definition),
-            REGISTER_KEY: msgpack.encode(ServiceState(state, start, start)),
-        }
+        value = ServiceState(state, start, start)
+        rows: dict[str, bytes] = {}
+        if wanted.request_ids:
+            value, rows = value.with_rows({}, parse_ids(wanted.request_ids).inherited())
+        rows |= {DEFINITION_KEY: msgpack.encode(definition), REGISTER_KEY: msgpack.encode(value)}
         return effects + self._after(group, group.raft.bootstrap(rows, 0, now), now)
 
     def propose(

@@ -81,6 +81,10 @@ class SealedPart(msgspec.Struct, frozen=True, array_like=True):
     ]
     """The digests of the id and the text, the turn and the code of each request."""
 
+    def outcome(self, index: int) -> RequestOutcome:
+        request, text, turn, code = self.entries[index]
+        return RequestOutcome(request, text, turn, None, code, self.at, is_sealed=True)
+
 
 class WindowHead(msgspec.Struct, frozen=True, array_like=True):
     """All that the register says about one window."""
@@ -133,8 +137,16 @@ class OutcomeWindow:
         if self.sealed is None or number in self.recent.kept(count):
             return _read_outcome(rows[self.recent.key(number)])
         part = _read_part(rows[self.sealed.key(number // PART_IDS)])
-        request, text, turn, code = part.entries[number % PART_IDS]
-        return RequestOutcome(request, text, turn, None, code, part.at, is_sealed=True)
+        return part.outcome(number % PART_IDS)
+
+    def outcomes(self, rows: Rows, count: int) -> Iterator[RequestOutcome]:
+        """Yield all outcomes that are still in the window, oldest first."""
+        recent = self.recent.kept(count)
+        if self.sealed is not None:
+            for first in range(self.first(count), recent.start, PART_IDS):
+                part = _read_part(rows[self.sealed.key(first // PART_IDS)])
+                yield from map(part.outcome, range(min(PART_IDS, recent.start - first)))
+        yield from (self.read(rows, count, number) for number in recent)
 
     def digests(self, rows: Rows, count: int, since: int) -> Iterator[tuple[bytes, int]]:
         """Yield the id's digest and the number of at least the outcomes from `since` on."""
@@ -152,7 +164,9 @@ class OutcomeWindow:
         count = min(head.count + 1, COUNT_MAX)
         forgotten_turn = head.forgotten_turn
         if self.first(count) > self.first(head.count):
-            forgotten_turn = self.read(rows, head.count, self.first(count) - 1).turn
+            evicted = self.read(rows, head.count, self.first(count) - 1)
+            if evicted.turn or evicted.code:  # Otherwise it came with the first state.
+                forgotten_turn = evicted.turn
         rows[self.recent.key(count - 1)] = msgpack.encode(outcome)
         if self.sealed is not None and count % PART_IDS == 0:
             whole = [self.read(rows, count, number) for number in range(count - PART_IDS, count)]
