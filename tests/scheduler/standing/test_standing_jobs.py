@@ -138,7 +138,7 @@ def test_a_failure_is_reported_and_the_other_files_go_on() -> None:
     ]
 
 
-def test_a_stop_brings_down_what_is_finished_and_leaves_nothing_behind(runs: list[str]) -> None:
+def test_a_stop_brings_down_what_is_finished_and_leaves_only_a_tombstone(runs: list[str]) -> None:
     world = running()
     publish(world, "images/done")
     world.inject(world.host(GROUND), StandingJobStopped("filter"))
@@ -155,7 +155,8 @@ def test_a_stop_brings_down_what_is_finished_and_leaves_nothing_behind(runs: lis
     assert job(world).has_ended
     world.inject(world.host(GROUND), StandingJobRemoved("filter"))
     until(world, 108)
-    assert not [key for host in world.hosts.values() for key in host.rows if "standing-" in key]
+    keys = [key for host in world.hosts.values() for key in host.rows if "standing-" in key]
+    assert [key.partition("@")[0] for key in keys] == ["standing-ended/filter"]
     assert_pins_match(world)
 
 
