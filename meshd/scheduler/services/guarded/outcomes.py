@@ -165,7 +165,7 @@ class OutcomeWindow:
         forgotten_turn = head.forgotten_turn
         if self.first(count) > self.first(head.count):
             evicted = self.read(rows, head.count, self.first(count) - 1)
-            if evicted.turn or evicted.code:  # Otherwise it came with the first state.
+            if evicted.turn or evicted.state or evicted.code:  # An inherited one has none of these.
                 forgotten_turn = evicted.turn
         rows[self.recent.key(count - 1)] = msgpack.encode(outcome)
         if self.sealed is not None and count % PART_IDS == 0:
