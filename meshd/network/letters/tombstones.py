@@ -32,7 +32,7 @@ SETTLED_ROW = RowKind("mail-settled/", packed(tuple[Nanoseconds, LettersSettled]
 
 @dataclass(slots=True)
 class _Epoch:
-    """What a receiver remembers of the letters from one disk of a sender."""
+    """The tombstones and the report for the letters from one disk of a sender."""
 
     numbers: dict[PacketId, int] = field(default_factory=dict)
     """The number of each letter that has a tombstone, in the order of reading."""
