@@ -86,6 +86,7 @@ FINDINGS = {
     "takeover-of-a-node-that-was-taken-out": "No report contradicts the refusal of an order.",
     "contact-ends-early-on-a-fast-clock": "A link with a way around it ends by a node's clock.",
     "slow-node-beside-a-queue": "A node stays idle if a queued shard would end later on it.",
+    "input-lost-with-its-announcement": "A pipeline makes an input again that never arrived.",
 }
 """The name of each stored scenario, and what it shows."""
 

@@ -185,6 +185,18 @@ def test_a_holder_that_missed_its_inputs_gets_them_again() -> None:
     assert input_messages(harness.coordinator.on_renewal(places[1], Renew((waiting,)), T0)) == []
 
 
+def test_an_input_that_is_lost_before_its_consumer_has_heard_of_it_is_made_again() -> None:
+    harness = CoordinatorHarness()
+    places = submit_pipeline(harness)
+    accept(harness, places)
+    harness.coordinator.on_message(places[0], finished(), T0)
+    job = harness.coordinator.store.jobs[J]
+    harness.coordinator.leases.grants.expire(job, 0, T0)
+    assert offers(harness.coordinator.wake(T0)) == []  # The consumer counts as running.
+    harness.coordinator.on_renewal(places[1], Renew((Leased(J, 1, 1, unfed=True),)), T0)
+    assert {shard for _, shard, _ in offers(harness.coordinator.wake(T0))} == {0, 1}
+
+
 # --- the holder of a shard ------------------------------------------------------------------------
 
 

@@ -443,7 +443,11 @@ class LeaseGrants:
     def on_renewal(
         self, job: ActiveJob, lease: Leased, now: Instant, *, rests: bool
     ) -> list[Effect]:
-        """Extend a held shard's lease, and resend `InputsReady` if its holder has missed it."""
+        """Extend a held shard's lease, and resend `InputsReady` if its holder has missed it.
+
+        If an input has been lost since, the shard is placed again. Nothing else would make that
+        input again, because the shard counts as running.
+        """
         shard = lease.shard
         if job.shards[shard].phase is not Phase.HELD:
             return []
@@ -451,6 +455,8 @@ class LeaseGrants:
         if rests and job.watches[shard].lease_ns < RESTING_LEASE_NS:
             self.resting.begin(job, shard, now)
         is_lost = lease.unfed and not job.watches[shard].awaiting_input
+        if is_lost and not stages.has_inputs(job, job.shard_of(shard)):
+            return self.reclaim(job, shard, "moved", now)
         if is_lost and job.watches[shard].inputs != offers.digest_of_inputs(job, shard):
             job.watches[shard].on_inputs(None)  # Either message may be the one that arrives.
         return [self._feed(job, shard, now)] if is_lost and stages.may_begin(job, shard) else []
