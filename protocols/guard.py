@@ -61,6 +61,9 @@ Elections and membership changes follow Raft:
   earlier terms.
 - A guardian that knows that the job has ended answers `RequestVote` by sending the final state. If
   no end is known `LAPSE_NS` after the job's deadline, the job's status becomes `unknown`.
+- A guardian with that status, or an origin that was dismissed, asks for the end with a PreVote
+  request whose `held_term` and `held_version` are 0, and repeats it with backoff. A guardian whose
+  own status is `unknown` ignores such a request.
 
 An idle group can sleep. Its leader offers `sleep_ns` in a heartbeat to a follower that is up to
 date. The follower accepts by adding that time to its election timeout and echoing it, and refuses

@@ -24,8 +24,8 @@ HOME = Config(name="a", allow_command=True)
 """The settings of the daemon that accepts and runs the job."""
 
 
-async def refusals(daemon: Daemon) -> list[str]:
-    """Return the messages with which a daemon refuses the job's retry, removal and result."""
+async def refusals(daemon: Daemon, first: int = 0) -> list[str]:
+    """Return how a daemon refuses the job's retry, removal and result, from the `first` on."""
     client = Client(daemon.home)
 
     def ask() -> Iterator[str]:
@@ -33,7 +33,7 @@ async def refusals(daemon: Daemon) -> list[str]:
             lambda: client.post("/v1/jobs/late/retry"),
             lambda: client.post("/v1/jobs/late/remove"),
             lambda: client.get("/v1/jobs/late/result"),
-        ):
+        )[first:]:
             with pytest.raises(MeshError) as refused:
                 request()
             yield refused.value.message
@@ -75,10 +75,14 @@ async def test_a_guardian_sends_nobody_to_a_home_that_denies_the_job(
     await link(group, a, b, c)
     for message in await refusals(a):
         assert "restored from a backup" in message and "under a new id" in message
-    for message in (*await refusals(b), *await refusals(c)):
+    for message in (*await refusals(b, 1), *await refusals(c, 1)):
         assert "a no longer has" in message
 
     reply = ShardsKept.of  # Release 0.6.0 does not say whether it is in charge.
     monkeypatch.setattr(ShardsKept, "of", lambda question, shards, _: reply(question, shards, None))
     retry, _, _ = await refusals(b)
     assert "retry it on a. If the job is unknown there, submit it again" in retry
+
+    monkeypatch.undo()
+    assert (await b.api.jobs.retry("late")).status == "running"
+    await b.api.jobs.cancel("late")

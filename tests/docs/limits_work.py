@@ -31,6 +31,7 @@ JOBS = (
     Limit("nodes whose speeds a coordinator fits", "meshd.scheduler.placement:FITTED_NODES_MAX"),
     Limit("seconds for which a strict submission waits", "meshd.daemon.api:STRICT_S_MAX"),
     Limit("ids that a node keeps of jobs that have left it", "meshd.scheduler.jobs:DEPARTED_MAX"),
+    Limit("tries to get a missed job's end or results", "meshd.scheduler.jobs:OUTCOME_TRIES_MAX"),
     Limit(
         "incomplete jobs through which `reuse` looks",
         "meshd.scheduler.jobs:REUSED_JOBS_MAX",

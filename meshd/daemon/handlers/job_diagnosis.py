@@ -39,9 +39,8 @@ def diagnose_job(
     """
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
         return ""
-    if view.row.is_restored:
-        cause = "this node was restored from a backup, and no guardian has reported on the job"
-        return f"{cause}; wait for one, or run the job again with `meshd job retry`"
+    if view.row.status is JobStatus.UNKNOWN:
+        return _diagnose_unknown(view)
     if view.row.code == OUTPUTS_LOST:
         cause = "a node was lost with outputs that it had published"
         return f"{cause}; `meshd job result --partial` shows them, and `meshd job retry` makes them"
@@ -69,6 +68,14 @@ def diagnose_job(
         explain = f"meshd job explain {given_id(view)} --shard {first}"
         return f"{shards} cannot be placed now; `{explain}` says why"
     return f"{shards} had not been placed on any node when the job ended"
+
+
+def _diagnose_unknown(view: JobView) -> str:
+    if view.row.is_restored:
+        cause = "this node was restored from a backup, and no guardian has reported on the job"
+        return f"{cause}; wait for one, or run the job again with `meshd job retry`"
+    cause = "too few of its guardians were in contact with this node at its deadline"
+    return f"{cause}; if the others have ended the job, this node learns that at a contact"
 
 
 def diagnose_inputs(view: JobView, directory: Directory) -> str:

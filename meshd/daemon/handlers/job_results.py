@@ -39,7 +39,7 @@ INLINE_OUTPUT_BYTES_MAX = 2_048
 """Maximum size of a shard output that is included in a result response, besides its CID."""
 
 REPAIR_S = 10.0
-"""Time for which a request for results waits while damaged ones are fetched again."""
+"""Time for which a request for results waits while damaged or redirected ones are fetched."""
 
 
 class JobResults:
@@ -72,6 +72,8 @@ class JobResults:
         if view := find_results(self._context, job)[1]:
             await self.await_stored_end(view)
             await self._check_sink_has_job(view)
+            if (redirected := self._scheduler.redirected).is_fetching(view):
+                await self._driver.wait_until(lambda: not redirected.is_fetching(view), REPAIR_S)
         unreadable = await self._await_repairs(find_results(self._context, job)[0])
         outputs = self._outputs(job, *find_results(self._context, job), request, unreadable)
         if unreadable and request.partial == "no":
@@ -106,8 +108,9 @@ class JobResults:
         if detector.has_lost_job(view.sink, view):
             sink = self._names.name_of(view.sink)
             message = f"{sink} no longer has {given_id(view)} or its results"
+            advice = f"`meshd job retry {given_id(view)}` makes them again"
             raise NotFound(
-                "results-evicted", f"{message}, as after a restore or a lost disk; {RESUBMIT}"
+                "results-evicted", f"{message}, as after a restore or a lost disk; {advice}"
             )
 
     async def _await_repairs(self, identity: JobId) -> dict[int, BlobUnreadable]:
@@ -159,6 +162,19 @@ class JobResults:
             raise MeshError(DAMAGED, f"{message}; {advice}")
         return {shard: row for shard, row in rows.items() if shard not in damaged}
 
+    def _elsewhere(self, identity: JobId, view: JobView) -> NotFound:
+        """Return the error that sends a user to a job's sink, with any other way to the results."""
+        name = given_id(view)
+        sink = self._names.name_of(view.sink)
+        message = f"the results of {name} are delivered to {sink}; ask the daemon there"
+        message += "" if identity == name else f", where {identity} names this job alone"
+        is_lost = self._context.node.context.absences.is_presumed_lost
+        if view.row.status is JobStatus.COMPLETED and is_lost(view.sink, self._context.clock.now()):
+            message += f". If {sink} is gone for good, `meshd job retry {name}` makes them again"
+        elif self._scheduler.redirected.is_fetching(view):
+            message += ". This node is fetching them too, so you can also ask here later"
+        return NotFound("result-elsewhere", message)
+
     def _outputs(
         self,
         job: str,
@@ -168,11 +184,8 @@ class JobResults:
         unreadable: Collection[int] = (),
     ) -> list[JobOutput]:
         name = given_id(view) if view else job
-        if view is not None and view.sink != self._context.me:
-            sink = self._names.name_of(view.sink)
-            message = f"the results of {name} are delivered to {sink}; ask the daemon there"
-            exact = "" if identity == name else f", where {identity} names this job alone"
-            raise NotFound("result-elsewhere", message + exact)
+        if view and view.sink != self._context.me and not self._scheduler.redirected.has_all(view):
+            raise self._elsewhere(identity, view)
         outputs = self._sound_results(name, identity, request)
         for shard in self._scheduler.sink.withdrawn_shards(view) if view else ():
             outputs.pop(shard, None)

@@ -58,7 +58,8 @@ def retry_job(context: RequestContext, request: JobRetry) -> Procedure[JobAdmitt
         raise MeshError("not-retryable", f"{name} was never accepted; submit it again")
     if attempt is None:
         raise MeshError("not-retryable", f"{name} has had {ATTEMPTS_MAX} attempts; submit anew")
-    if context.node.publications.losses.is_only_guarded(view):
+    detector = context.node.publications.losses
+    if detector.is_only_guarded(view) and not detector.is_orphaned(view, context.clock.now()):
         raise referral(context, view, "retry", RESUBMIT)
     check_predecessor(context, view)
     _check_living_candidates(context, view)

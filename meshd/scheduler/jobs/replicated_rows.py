@@ -57,6 +57,9 @@ SINK_KEY = "sink/"
 Only the results that were delivered to the latest sink are valid.
 """
 
+FIRST_SINK_KEY = f"{SINK_KEY}1"
+"""Key of the row that exists if the job's sink has ever been replaced."""
+
 FOUNDERS_KEY = "founders"
 """Key of the row that has the incarnations of the first guardians from before the job existed."""
 

@@ -87,6 +87,7 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.removals import JobRemovals
 from meshd.scheduler.jobs.run_queries import RunQueries
+from meshd.scheduler.jobs.sink.redirected_results import RedirectedResults
 from meshd.scheduler.jobs.sink.result_retention import ResultRetention
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobStatus, JobView
@@ -263,6 +264,8 @@ class Scheduler:
             context.pins.sizes,
             self.archive.on_results_expired,
         )
+        self.redirected = RedirectedResults(context, self.catalogue.find, self.sink, self.retention)
+        self.replicator.on_redirected_end = self.redirected.on_ended
         self.removals = JobRemovals(
             context, self.coordinator, self.replicator, self.sink, self.ownership, self.recovery
         )
@@ -392,8 +395,12 @@ class Scheduler:
                 self.loads.shared.next_deadline(),
                 self.host.next_deadline() if self.host and self.host.children else None,
             )
-        # These two also move without an event here: when a peer returns, or the clock is stepped.
-        others = (self.removals.next_deadline(), self.retention.next_deadline())
+        # These also move without an event here: when a peer returns, or the clock is stepped.
+        others = [self.removals.next_deadline(), self.retention.next_deadline()]
+        if self.replicator.outcomes.tries:
+            others.append(self.replicator.outcomes.retries.next_deadline())
+        if self.redirected.progress:
+            others.append(self.redirected.rounds.next_deadline())
         return earliest(known[_Side.HOLDER], known[_Side.LEADER], *others)
 
     # --- events ---------------------------------------------------------------------------------
@@ -445,6 +452,8 @@ class Scheduler:
                 effects[index] = self.gaps.outlast(effect, now)
         if type(event) is TimerFired:  # The retry queue gives these packets their lifetimes.
             effects += self.removals.wake(now)
+            effects += self.replicator.outcomes.wake(now) if self.replicator.outcomes.tries else ()
+            effects += self.redirected.wake(now) if self.redirected.progress else ()
         if side is _Side.LEADER:
             return effects
         self._deadlines.pop(_Side.HOLDER, None)

@@ -1,5 +1,6 @@
 """The durations on which the roles of a job must agree."""
 
+from meshd.base.waits import Backoff
 from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 
 BATCH_NS = 50 * MILLISECOND
@@ -45,6 +46,12 @@ RESTING_LEASE_NS = 5 * MINUTE
 Like a quiet lease, it relies on the failure detector, but its coordinator sets no timer to consult
 it. At the first sign of trouble, the coordinator shortens the lease and the holder renews it.
 """
+
+OUTCOME_BACKOFF = Backoff(2 * SECOND, 10 * MINUTE)
+"""Delay before a node repeats its query for the end of a job, or its fetch of the results."""
+
+OUTCOME_TRIES_MAX = 256
+"""Maximum number of vain tries with a route to get a job's end or results, after each start."""
 
 
 def earliest(*deadlines: Instant | None) -> Instant | None:

@@ -367,11 +367,13 @@ def test_an_origin_that_was_replaced_as_a_guardian_does_not_start_its_job_again(
     world.partition(["a"])
     world.run_for(MINUTE)
     world.heal()
-    world.run_for(100 * SECOND + LAPSE_NS)
+    world.run_for(20 * SECOND)
+    world.partition(["a"])  # It would otherwise get the record back when the job has ended.
+    world.run_for(80 * SECOND + LAPSE_NS)
     world.kill("a")
     world.restart("a")
     world.run_for(SECOND)
-    assert not world.node("a").scheduler.replicator.is_replicated(job)
+    assert status_at(world, "a", job) is None
     submit(world, "a", "x", spec)
     world.run_for(SECOND)
     assert told == [("a", "accepted", ""), ("a", "refused", "job-exists")]

@@ -6,6 +6,7 @@ import pytest
 
 from meshd.cli import job_rm
 from meshd.core.job_requests import JobDeletion
+from meshd.scheduler.jobs.guardian.outcome_queries import OutcomeQueries
 from protocols.types import SECOND, JobId
 from sim.drivers.heap.job_client import JobClient
 from sim.engine.requests import ClientRequest, RequestWatcher
@@ -25,12 +26,25 @@ def remove(world: World, at: str, *, outputs: bool = False):
     return answers[0]
 
 
-@pytest.mark.long
-def test_a_replaced_origin_reports_that_the_guardians_keep_the_record(monkeypatch):
+def world_before_the_removal(monkeypatch) -> World:
     worlds = []
     monkeypatch.setattr(JobClient, "_remove", lambda client, _: worlds.append(client._world))
     assert violation_in("removal-at-a-replaced-origin") == ""
-    world = worlds[0]
+    return worlds[0]
+
+
+@pytest.mark.long
+def test_a_replaced_origin_that_has_learnt_the_end_removes_the_job_everywhere(monkeypatch):
+    world = world_before_the_removal(monkeypatch)
+    (deleted,) = remove(world, "n0").jobs
+    assert deleted.record_may_remain is not True
+    assert world.job(JOB) is None
+
+
+@pytest.mark.long
+def test_a_replaced_origin_reports_that_the_guardians_keep_the_record(monkeypatch):
+    monkeypatch.setattr(OutcomeQueries, "add", lambda *_: None)  # It has not learnt the end yet.
+    world = world_before_the_removal(monkeypatch)
     assert "replaced as a guardian" in remove(world, "n0", outputs=True).message
 
     (deleted,) = remove(world, "n0").jobs

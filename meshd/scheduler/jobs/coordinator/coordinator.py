@@ -59,6 +59,7 @@ from meshd.scheduler.jobs.guardian.events import (
     GuardiansInvited,
     IdTaken,
     LostLeadership,
+    OutcomeLearnt,
     QuorumLost,
     ReplicationEvent,
     ReplicationReady,
@@ -612,6 +613,8 @@ class JobCoordinator:
     def _on_replication(self, event: ReplicationEvent, now: Instant) -> list[Effect]:
         if isinstance(event, BecameLeader):
             return self._take_over(event, now)
+        if isinstance(event, OutcomeLearnt):
+            return self._drop_unknown(event.job)
         job = self.store.jobs.get(event.job)
         if job is None:
             return []
@@ -638,6 +641,13 @@ class JobCoordinator:
             case QuorumLost():
                 row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
                 return self._close(job, row, now)
+
+    def _drop_unknown(self, name: JobId) -> list[Effect]:
+        """Delete the record of a job that was given up, which would hide its replica's true end."""
+        if name in self.store.stubs.by_name:
+            return self.store.drop_archived(name)
+        job = self.store.jobs.get(name)
+        return self.forget(name) if job and job.row.code == QUORUM_LOST else []
 
     def _newly_durable(self) -> list[ActiveJob]:
         """Return the strict submissions that may now be accepted."""

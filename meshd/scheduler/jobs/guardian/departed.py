@@ -1,7 +1,8 @@
 """The jobs that were submitted at this node, but that only other guardians hold any more.
 
 An origin that is cut off for long is replaced as a guardian, and deletes its copy of the job. It
-still keeps the job's id, so that submitting the job again cannot start it a second time.
+still keeps the job's id, so that submitting the job again cannot start it a second time. It
+gets the record back when the job has ended (see `outcome_queries`).
 """
 
 from __future__ import annotations
@@ -44,8 +45,12 @@ class DepartedJobs:
         self.identities.add(job)
         effects: list[Effect] = [Persist(DEPARTED_ROW.prefix + job, msgspec.json.encode(now))]
         if len(self.jobs) > DEPARTED_MAX:
-            oldest = next(iter(self.jobs))
-            del self.jobs[oldest]
-            self.identities.discard(oldest)
-            effects.append(Persist(DEPARTED_ROW.prefix + oldest, None))
+            effects += self.discard(next(iter(self.jobs)))
         return effects
+
+    def discard(self, job: JobId) -> list[Effect]:
+        """Forget a job if it has departed, and return the effects that persist the change."""
+        if self.jobs.pop(job, None) is None:
+            return []
+        self.identities.discard(job)
+        return [Persist(DEPARTED_ROW.prefix + job, None)]

@@ -53,6 +53,13 @@ class QuorumLost:
 
 
 @dataclass(frozen=True, slots=True)
+class OutcomeLearnt:
+    """Event: the replica of a job that was given up as unknown now has its committed end."""
+
+    job: JobId
+
+
+@dataclass(frozen=True, slots=True)
 class IdTaken:
     """Event: a guardian holds a different job with a new job's id, so the new job is refused."""
 
@@ -72,6 +79,7 @@ ReplicationEvent: TypeAlias = (
     | BecameLeader
     | LostLeadership
     | QuorumLost
+    | OutcomeLearnt
     | IdTaken
     | GuardiansInvited
 )

@@ -29,9 +29,16 @@ from meshd.scheduler.replication.leader import SUSPENDED
 from meshd.scheduler.replication.raft import RaftNode
 from meshd.scheduler.replication.reconfiguration import CATCH_UP_NS, MembershipChange
 from meshd.scheduler.replication.sleep import GroupSleep
-from meshd.scheduler.replication.state import END_KEY
+from meshd.scheduler.replication.state import END_KEY, RaftOutput
 from protocols.bounds import SHARDS_MAX
-from protocols.guard import CheckpointAvailable, Version
+from protocols.guard import (
+    AppendRows,
+    CheckpointAvailable,
+    MemberRemoved,
+    RaftMessage,
+    RequestVote,
+    Version,
+)
 from protocols.job import Traffic
 from protocols.types import MINUTE, Cid, Duration, Instant, JobId, NodeId
 
@@ -43,6 +50,11 @@ FETCHES_MAX = 256
 
 The next group is requested when all fetches of the current group have ended.
 """
+
+
+def is_outcome_query(message: RaftMessage) -> bool:
+    """Return whether a message only asks for the end of a job. A candidate always has a state."""
+    return isinstance(message, RequestVote) and not message.held_version
 
 
 def pushes_of(cids: tuple[Cid, ...], nodes: Iterable[NodeId]) -> list[Effect]:
@@ -81,6 +93,8 @@ class ReplicatedJob:
 
     strangers: tuple[NodeId, ...] = ()
     """The latest nodes that have sent rows of a different job with the same id."""
+    former_guardians: tuple[NodeId, ...] = ()
+    """The members that this node knew of when it was last told to delete the job."""
 
     home: NodeId | None = None
     """The node at which the job was submitted, or None if that is unknown."""
@@ -151,6 +165,17 @@ class ReplicatedJob:
         """Want all guardians, once the job is accepted with those that were available at first."""
         if self.membership.wanted < self.full_size and self.accept_by is None and not self.is_short:
             self.membership.wanted = self.full_size
+
+    def on_message(self, source: NodeId, message: RaftMessage, now: Instant) -> RaftOutput:
+        """Pass a message to the Raft member. Once the job has lapsed, it disturbs no other."""
+        if self.lapsed and not self.raft.is_job_ended and is_outcome_query(message):
+            return RaftOutput()  # A dismissal would delete a record that nothing can replace.
+        if isinstance(message, MemberRemoved):
+            self.former_guardians = self.raft.others or self.former_guardians
+        output = self.sleep.on_message(source, message, now)
+        if self.lapsed and self.raft.is_job_ended and isinstance(message, AppendRows):
+            output.messages.clear()  # The term of a reply would depose the job's last leader.
+        return output
 
     def take_changes(self, usual_size: int) -> list[ReplicationEvent]:
         """Return the changes of leadership and the commits that the coordinator has yet to learn.
@@ -235,6 +260,7 @@ class ReplicatedJob:
         row = job_row_from(self.raft.rows)
         spec = row.spec
         self.home = row.home
+        self.needs = GuardianNeeds.from_row(row)
         self.long_id = row.long_id
         if row.following and spec.outputs_of:
             self.predecessor = spec.outputs_of.job

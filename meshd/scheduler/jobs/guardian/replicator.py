@@ -31,6 +31,7 @@ from meshd.scheduler.jobs.guardian.events import (
     GuardiansInvited,
     IdTaken,
     LostLeadership,
+    OutcomeLearnt,
     QuorumLost,
     ReplicationEvent,
     ReplicationReady,
@@ -39,9 +40,16 @@ from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds, steady_g
 from meshd.scheduler.jobs.guardian.guardian_routes import GuardianRoutes
 from meshd.scheduler.jobs.guardian.idle_groups import IdleGroups
 from meshd.scheduler.jobs.guardian.incarnation import GuardianMemory
-from meshd.scheduler.jobs.guardian.replica import LAPSE_NS, ReplicatedJob, pushes_of
+from meshd.scheduler.jobs.guardian.outcome_queries import OutcomeQueries
+from meshd.scheduler.jobs.guardian.replica import (
+    LAPSE_NS,
+    ReplicatedJob,
+    is_outcome_query,
+    pushes_of,
+)
 from meshd.scheduler.jobs.guardian.replica_table import ReplicaTable
 from meshd.scheduler.jobs.replicated_rows import (
+    FIRST_SINK_KEY,
     JobEnd,
     LedJob,
     RecordCheck,
@@ -174,6 +182,9 @@ class JobReplicator:
         self._events: list[ReplicationEvent] = []
         self.memory = GuardianMemory.from_random(rng)
         self.departed = DepartedJobs()
+        self.outcomes = OutcomeQueries(context, GUARD_PORT, self.replicas)
+        self.on_redirected_end: Callable[[JobId, Instant], None] = lambda job, now: None
+        """Is called, perhaps repeatedly, for an ended job whose sink was replaced."""
         self.answer_if_removed: Callable[[NodeId, RaftMessage, Instant], list[Effect] | None]
         self.answer_if_removed = lambda source, message, now: None
         self.was_record_removed: Callable[[JobId], bool] = lambda job: False
@@ -381,7 +392,7 @@ class JobReplicator:
         if is_new := name not in self.replicas:
             if (answer := self.answer_if_removed(source, message, now)) is not None:
                 return answer
-            effects = self._make_room()
+            effects = [] if is_outcome_query(message) else self._make_room()
             is_full = len(self.replicas) >= REPLICATED_JOBS_MAX
             if not (self._is_invitation(message, now) or is_vouched) or is_full:
                 return effects
@@ -389,7 +400,7 @@ class JobReplicator:
         replica = self.replicas[name]
         if is_vouched and isinstance(message, RequestVote):
             replica.raft.vouch(message.ends_at or now)
-        output = replica.sleep.on_message(source, message, now)
+        output = replica.on_message(source, message, now)
         if isinstance(message, AppendReply) and source in replica.raft.others:
             self.idle.on_answer(source, message.incarnation, now)
             if message.traffic is not None:
@@ -502,7 +513,7 @@ class JobReplicator:
                 effects += replica.fetch(self._me)
             effects += self._after(name, replica, replica.raft.wake(now), now)
             if replica.lapses_at <= now and name in self.live:
-                effects += self._lapse(name, replica)
+                effects += self._lapse(name, replica, now)
         return effects
 
     def next_deadline(self) -> Instant | None:
@@ -554,24 +565,39 @@ class JobReplicator:
             replica.release_blobs()
             if raft.next_deadline() is None and name in self.live:
                 self._retire(name)
+            if FIRST_SINK_KEY in raft.rows:
+                self.on_redirected_end(name, now)
         elif raft.rows and not replica.lapsed and not replica.keeps_blobs:
             effects += replica.keep_blobs(self._me)
             self._count_traffic(replica, replica.arrived_blobs())
         elif not raft.rows:
             replica.release_blobs()
-            if replica.home == self._me and name not in self.departed.jobs:
-                effects += self.departed.add(name, now)
+            effects += self._on_dismissed(name, replica, now)
         if not raft.has_blobs and replica.has_all_blobs:
             effects += self._effects(name, raft.on_blobs_ready(), now)
         if replica.leads:
             effects += self._report_ready(name, replica, now)
         self._events += replica.take_changes(REPLICAS)
+        if name in self.outcomes.tries and raft.is_job_ended:
+            self.outcomes.remove(name)
+            effects += self.departed.discard(name)
+            self._events += [OutcomeLearnt(name)] if replica.lapsed else []
         if name in self.live:
             self.idle.leading.review(raft, now)
             self.idle.following.review(raft, now)
         if replica.leads:
             effects += self._update_members(name, replica, now)
         self._table.refresh(name, now)
+        return effects
+
+    def _on_dismissed(self, name: JobId, replica: ReplicatedJob, now: Instant) -> list[Effect]:
+        """Remember a job without rows and ask for its end, but only if it was submitted here."""
+        is_new = replica.home == self._me and name not in self.departed.jobs
+        effects = self.departed.add(name, now) if is_new else []
+        if name not in self.departed.jobs:
+            self.outcomes.remove(name)
+        elif name not in self.outcomes.tries:
+            self.outcomes.add(name, now)
         return effects
 
     def _effects(self, name: JobId, output: RaftOutput, now: Instant) -> list[Effect]:
@@ -671,23 +697,26 @@ class JobReplicator:
         interval_ns = ALONE_NS * (1 + len(self._alone) // SEARCHES_MAX)
         return max(now + interval_ns, min(until, now + min(age_ns, ALONE_MAX_NS)))
 
-    def _lapse(self, name: JobId, replica: ReplicatedJob) -> list[Effect]:
+    def _lapse(self, name: JobId, replica: ReplicatedJob, now: Instant) -> list[Effect]:
         """Stop replicating a job that is `LAPSE_NS` past its deadline, and release its blobs.
 
-        If its end was never committed, a voting member reports the job's status as unknown.
+        A voting member that knows of no committed end reports the job's status as unknown. It then
+        asks the others for the end, and so does the job's origin.
         """
         self._retire(name)
         raft = replica.raft
         replica.release_blobs()
         if raft.is_job_ended:
             return []
-        if self._me not in raft.hard_state.voters:
+        is_voter = self._me in raft.hard_state.voters
+        if not is_voter and name not in self.departed.jobs:
             return self._forget(name)
         replica.lapsed = True
+        self.outcomes.add(name, now)
         if replica.leads:
             self._events.append(QuorumLost(name))
             return []
-        return [ReportJob(name, "unknown", code=QUORUM_LOST)]
+        return [ReportJob(name, "unknown", code=QUORUM_LOST)] if is_voter else []
 
     def _retire(self, name: JobId) -> None:
         self._table.retire(name)
@@ -707,4 +736,5 @@ class JobReplicator:
         self.replicas[name].release_blobs()
         raft = self._table.remove(name).raft
         self.memory.on_evicted(name)
+        self.outcomes.remove(name)
         return [Persist(f"{GUARD_ROW.prefix}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]

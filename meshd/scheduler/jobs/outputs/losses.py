@@ -299,6 +299,17 @@ class LossDetector:
             if node and node != self._me and self._scheduler.catalogue.has_say(node, view.job)
         }
 
+    def is_orphaned(self, view: JobView, now: Instant) -> bool:
+        """Return whether an attempt has lost its sink, or every node that was in charge of it.
+
+        A node that only guards the attempt may then retry it.
+        """
+        is_lost = self._absences.is_presumed_lost
+        if is_lost(view.sink, now) or self.has_lost_job(view.sink, view):
+            return True
+        answers = self.in_charge(view).items()
+        return all(answer is False or is_lost(node, now) for node, answer in answers)
+
     def has_lost_job(self, node: NodeId, view: JobView) -> bool:
         """Return whether a node has answered that it is not in charge, and keeps no result."""
         inquiry = self._inspections.get(view.job) or _Inquiry(0)

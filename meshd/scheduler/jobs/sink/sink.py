@@ -42,6 +42,9 @@ Further results are refused as "sink-full". They wait on their holders until som
 ABANDONED_NS = DEADLINE_S_MAX * SECOND + 24 * HOUR
 """Time after its latest result at which any job has ended, since no deadline is further off."""
 
+NO_LEASE = 0
+"""The epoch of a result that this node fetches of its own accord, so that no answer is owed."""
+
 
 class Sink:
     """Collects job results on their destination node.
@@ -303,7 +306,8 @@ class Sink:
             effects.append(self._keep(*key, row))
             self.on_change(ready.job)
             effects.append(ReportJob(ready.job, "stored", ready.result, ready.holder))
-            effects.append(self._stored(scheduler, ready, row, now))
+            if ready.epoch != NO_LEASE:
+                effects.append(self._stored(scheduler, ready, row, now))
         return effects
 
     def _has_later_result(self, job: JobId, shard: int, home: NodeId) -> bool:
@@ -321,7 +325,8 @@ class Sink:
         for key in self._lacking.pop(cid, ()):
             scheduler, ready = self._stop_expecting(key)
             effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
-            effects.append(self._unavailable(scheduler, ready, code, now))
+            if ready.epoch != NO_LEASE:
+                effects.append(self._unavailable(scheduler, ready, code, now))
         return effects
 
     def _keep(self, job: JobId, shard: int, row: ResultRow) -> Persist:
