@@ -26,6 +26,7 @@ from meshd.host.adapters.terminal import (
 from protocols.errors import InputError, MeshError
 from sim.cli.options import FirstSeed, Processes
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict
+from sim.fuzz.absences import ABSENCE_SEEDS, ABSENCE_SOMETIMES
 from sim.fuzz.campaign import CampaignResult, SeedCost, run_campaign
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
@@ -184,6 +185,8 @@ def _goals_of(seed: int) -> tuple[str, ...]:
         return LOST_DISK_SOMETIMES
     if seed in LEDGER_SEEDS:
         return LEDGER_SOMETIMES
+    if seed in ABSENCE_SEEDS:
+        return ABSENCE_SOMETIMES
     if seed in SILENCE_SEEDS:
         return SILENCE_SOMETIMES
     return UNATTENDED_SOMETIMES if seed >= UNATTENDED_FIRST_SEED else SOMETIMES

@@ -24,7 +24,7 @@ These kinds of seeds are special:
   taken out.
 - One in 6, except fleets, overloads and the first 140 of each million: a job whose model is large
   enough to travel in runs, just before a fault.
-- One in 4, except fleets and 4,000,000 to 5,999,999: disks that are full, locked or hanging.
+- One in 4, except fleets, absences and 4,000,000 to 5,999,999: full, locked or hanging disks.
 - 500,000 to 999,999: restores from backups.
 - 1,000,000 to 1,999,999 (`--cluster`): unequal nodes, and jobs with different users, priorities,
   cores and memory. Some small clusters also get jobs that provoke backfilling.
@@ -36,6 +36,7 @@ These kinds of seeds are special:
 - 5,000,000 to 5,999,999: silences of 1 to 10 s, which must not stop the long shards that are
   running.
 - 6,000,000 to 6,999,999: a service with guardians, under partitions and lost disks.
+- 7,000,000 to 7,999,999: a node that is away while its job ends, often until after the deadline.
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ from sim.faults.registry import (
     format_seconds,
     sample_faults,
 )
+from sim.fuzz.absences import ABSENCE_SEEDS, absence_scenario
 from sim.fuzz.applications import application_actions
 from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets, with_smallest_budget
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
@@ -141,6 +143,10 @@ class GeneratedScenario:
 
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
+    if seed in ABSENCE_SEEDS:  # The parts below assume faults of seconds, and distant deadlines.
+        faults = Counter[str]()
+        absence = absence_scenario(random_stream(seed, "absences"), f"swarm-{seed}", faults)
+        return GeneratedScenario(seed, absence, "absence", faults)
     drawn = _generate_without_removal(seed)
     scenario = drawn.scenario
     if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:

@@ -43,6 +43,8 @@ class StartJob(_Value, frozen=True, tag="submit"):
     """Answer: whether the job was promised to survive the loss of a minority of its guardians."""
     follows: str = ""
     """The job whose outputs this one takes, and for whose end it therefore waits."""
+    sink: str = ""
+    """Answer: the node that is to get the results, or "" if that was not recorded."""
 
 
 class CancelJob(_Value, frozen=True, tag="cancel"):

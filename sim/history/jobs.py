@@ -28,7 +28,10 @@ from sim.history.operations import (
 from sim.history.promises import KEPT, ONE_RESULT, STOP_IS_FINAL
 
 ENDS = ("completed", "failed", "cancelled")
-"""The statuses that a job's guardians have agreed on. `unknown` says that they could not."""
+"""The statuses that a job's guardians have agreed on."""
+
+UNKNOWN = "unknown"
+"""The status at a node that knows of no such agreement, long after the job's deadline."""
 
 IN_TRANSIT_NS = 35 * SECOND
 """Time after which a sink stores no more results that were announced before it lost its disk."""
@@ -74,6 +77,8 @@ class _Job:
                 yield anomaly(KEPT, what, submit)
             if submit.is_ok:
                 yield from self._second_end(submit, waive)
+                yield from self._unlearnt_end(submit)
+                yield from self._unfetched_results(submit)
             if submit.is_ok and self._must_survive(submit) and not self._may_be_removed:
                 yield from self._outcome(submit, waive)
 
@@ -236,6 +241,32 @@ class _Job:
                 yield anomaly(KEPT, f"job {self.name} was cancelled unasked", submit, read)
             elif read.value.status == "completed":
                 yield from self._results_at_sink(submit, read)
+
+    def _unlearnt_end(self, submit: Operation[StartJob]) -> Iterator[Anomaly]:
+        """Find a node that says `unknown` for good, although another still knows the job's end.
+
+        No lost majority excuses that, as long as these two have kept their disks.
+        """
+        lost = self.operations.lost_disks(self.submits[0].begin)
+        finals = [read for read in self._reads_of(submit) if read.final and read.node not in lost]
+        ended = next((read for read in finals if read.value.status in ENDS), None)
+        unknown = next((read for read in finals if read.value.status == UNKNOWN), None)
+        if ended and unknown:
+            what = f"job {self.name} is {ended.value.status}, but {unknown.node} never learns that"
+            yield anomaly(STOP_IS_FINAL, what, ended, unknown)
+
+    def _unfetched_results(self, submit: Operation[StartJob]) -> Iterator[Anomaly]:
+        """Find an origin that was its job's sink, said `unknown`, and never gets the results."""
+        reads = [read for read in self._reads_of(submit) if read.node == submit.node]
+        if submit.value.sink != submit.node or all(r.value.status != UNKNOWN for r in reads):
+            return
+        if self.operations.lost_disks(submit.begin) or self.operations.struck(["retention"]):
+            return
+        stored = (read.value.outputs for read in self.results if read.node == submit.node)
+        missing = sorted(set(submit.value.expected).difference(*stored))
+        if missing and reads[-1].final and reads[-1].value.status == "completed":
+            what = f"{submit.node} never gets the result of shard {missing[0]} of job {self.name}"
+            yield anomaly(KEPT, what, submit, reads[-1])
 
     def _may_wait(self, submit: Operation[StartJob], waive: Waive) -> bool:
         is_running = any(read.final and read.value.status == "running" for read in self.reads)

@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 
 from sim.experiment import open_scenario
+from sim.fuzz.absences import ABSENCE_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.scenario.files import bundled_scenarios
 from tests.instants.instant_scenes import SCENARIOS as SWEPT_SCENARIOS
@@ -89,6 +90,8 @@ def _random_scenarios() -> Iterator[Step]:
     yield Step("swarm-unattended", (sys.executable, "-m", "sim.cli", *unattended))
     chains = ("swarm", "--chains", "--seeds", "500", "--processes", "1")
     yield Step("swarm-chains", (sys.executable, "-m", "sim.cli", *chains))
+    absent = ("swarm", "--first-seed", str(ABSENCE_SEEDS.start), "--processes", "1")
+    yield Step("swarm-absences", (sys.executable, "-m", "sim.cli", *absent, "--seeds", "200"))
     names = [kind.__name__ for kind in ALTERED_TYPES]
     for part in range(ODD_PEER_STEPS):
         only = ("--only", *names[part::ODD_PEER_STEPS])

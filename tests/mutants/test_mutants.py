@@ -26,6 +26,7 @@ IN_CI = (
     "contact-end-late",
     "dial-once",
     "letters-not-restored",
+    "outcome-lost",
     "resident-exit-not-awaited",
     "sources-not-authenticated",
     "state-lost-with-its-turn",

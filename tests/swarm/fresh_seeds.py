@@ -13,6 +13,7 @@ from typing import BinaryIO
 import msgspec
 
 from sim.engine.random_streams import random_stream
+from sim.fuzz.absences import ABSENCE_SEEDS
 from sim.fuzz.campaign import CampaignResult
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
@@ -46,11 +47,12 @@ KINDS = (
     Kind("restores", _range(RESTORES_FIRST_SEED, CLUSTER_FIRST_SEED), 1 / 12),
     Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 1 / 3),
     Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 1 / 3),
-    Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 15),
+    Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 20),
     Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 30),
     Kind("lost disks", _range(LOST_DISK_SEEDS.start, LOST_DISK_SEEDS.stop), 1 / 60),
     Kind("silences", _range(SILENCE_SEEDS.start, SILENCE_SEEDS.stop), 1 / 60),
     Kind("ledgers", _range(LEDGER_SEEDS.start, LEDGER_SEEDS.stop), 1 / 30),
+    Kind("absences", _range(ABSENCE_SEEDS.start, ABSENCE_SEEDS.stop), 1 / 60),
 )
 
 

@@ -60,7 +60,7 @@ from sim.history.entries import (
     StartJob,
     Value,
 )
-from sim.history.jobs import ENDS
+from sim.history.jobs import ENDS, UNKNOWN
 from sim.history.log import HistoryLog
 from sim.history.operations import DISK_LOSSES
 from sim.invariants.invariant import Violation
@@ -273,7 +273,7 @@ class _JobClients:
         if report.what == "stored" and report.shard is not None:
             if output := host.node.scheduler.sink.result(report.job, report.shard):
                 self._log.instant(host.name, self._results(job, {report.shard: output}))
-        elif report.what in ENDS and report.code != JOB_EXISTS:
+        elif report.what in (*ENDS, UNKNOWN) and report.code != JOB_EXISTS:
             # A submission whose id is taken is refused, which says nothing about the id's job.
             view = host.node.scheduler.find(report.job)
             if view is not None:
@@ -285,6 +285,7 @@ class _JobClients:
         if view := node.scheduler.find(attempt):  # A restored node may have found later attempts.
             self._first_ids[attempt] = first_id(view)
             answer = replace(answer, attempt=attempt_number(view))
+            answer = replace(answer, sink=self._world.name_of(view.sink))
         if durability := node.scheduler.catalogue.durability(attempt):
             answer = replace(answer, guardians_wanted=durability.wanted, durable=durability.is_safe)
         self._log.complete(invoked, "ok", answer)

@@ -34,6 +34,8 @@ class Feature:
 
     timeline: list[Keys]
     operators: int = 0
+    is_overdue: bool = False
+    """Whether every fault outlasts the job's deadline, so that only the user's node may be away."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +108,9 @@ SHORTAGES: dict[str, Keys] = {
     "no-tasks": {"do": "starve", "of": "tasks"},
 }
 """The faults of a node under which the kernel harms every run."""
+
+ABSENCES = ("dead", "isolated", "mute", "paused")
+"""The faults of a node under which the others go on without it, even if it is a job's sink."""
 
 FAULTS = NODE_FAULTS | LINK_FAULTS | DISK_FAULTS | SHORTAGES
 
@@ -180,4 +185,8 @@ FEATURES = {
     ),
     # The service's first leader is b, which has nothing to write between its two turns.
     "idle": Feature([_action("serve", "b", 3, turns=2, every="90s", guardians=3)]),
+    # The other guardians end the job, and a learns that only after its deadline.
+    "overdue": Feature(
+        [_job(shards=2, on=_WORKERS, guardians=3, deadline_s=400.0, **_LARGE)], is_overdue=True
+    ),
 }

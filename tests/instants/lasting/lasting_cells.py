@@ -7,6 +7,7 @@ from itertools import product
 from typing import NamedTuple
 
 from tests.instants.lasting.lasting_axes import (
+    ABSENCES,
     DISK_FAULTS,
     DURATIONS_S,
     EARLY_S,
@@ -42,6 +43,7 @@ CI_CELLS = (
     "idle:ring:hung:b:during:15m",
     "standing:ring:no-memory:b:before:15m",
     "resident:ring:no-tasks:b:before:15m",
+    "overdue:ring:isolated:a:during:15m",
 )
 """The cells that CI runs. They have each feature, mesh and fault at least once."""
 
@@ -81,6 +83,7 @@ LONG_CELLS = (
     "letters:line:dead:d:before:2h",
     "resident:passes:dead:b:during:2h",
     "idle:line:hung:d:before:2h",
+    "overdue:ring:dead:a:during:2h",
 )
 """The faults of two hours. Each strikes what the work needs, or the run would end long before."""
 
@@ -159,6 +162,10 @@ def _variants(feature: str, mesh: str, fault: str, duration: str) -> Iterator[Ce
     """Yield a cell for each victim and onset."""
     if feature in ("ledger", "idle") and mesh == "passes":
         return  # A service's three guardians must stay in contact with each other.
+    if FEATURES[feature].is_overdue:
+        if mesh != "passes" and fault in ABSENCES:
+            yield Cell(feature, mesh, fault, "a", "during", duration)
+        return
     victims = MESHES[mesh].links if fault in LINK_FAULTS else NODES
     for onset, victim in product(ONSETS, victims):
         if (victim, onset) != ("a", "before"):  # The user's own node must accept the work first.

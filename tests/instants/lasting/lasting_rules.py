@@ -12,7 +12,7 @@ from tests.instants.lasting.lasting_runs import Ending, run_cell
 SAME_OUTCOME = "a temporary fault changes no outcome"
 NO_WORSE_THAN_DEAD = "an impaired node is no worse than a dead one"
 
-SUCCESSES = {"completed", "served", "answered", "ok", "updated"}
+SUCCESSES = {"completed", "served", "answered", "ok", "updated", "fetched"}
 """The states in which work must end without a fault, for a comparison to mean anything."""
 
 SLACK_S = 90

@@ -71,6 +71,8 @@ def run_cell(cell: Cell) -> tuple[Ending, Outcome]:
             await runner.run_until(min(mesh.now + POLL_NS, scenario.end))
             outcome = await mesh.outcome()
             states = tuple(_states(scenario, outcome, runner))
+            if FEATURES[cell.feature].is_overdue:
+                states += ("fetched" if _has_results(mesh.world, outcome) else RUNNING,)
             if RUNNING not in states or mesh.now == scenario.end:
                 return Ending(states, (mesh.now - mesh.start) / SECOND), await runner.outcome()
 
@@ -99,6 +101,14 @@ def _states(scenario: Scenario, outcome: Outcome, runner: ScenarioRunner) -> Ite
                     yield " and ".join(codes) or RUNNING
             case UpdateResidentAction():
                 yield "updated" if _is_updated(runner.mesh.world, action) else RUNNING
+
+
+def _has_results(world: World, outcome: Outcome) -> bool:
+    """Return whether the node that has accepted the only job calls it completed, with results."""
+    (job,) = outcome.jobs
+    node = world.host(job.node).node
+    view = node and node.scheduler.catalogue.find(job.job)
+    return bool(view and node.scheduler.redirected.has_all(view))
 
 
 def _is_updated(world: World, update: UpdateResidentAction) -> bool:

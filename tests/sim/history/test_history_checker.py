@@ -74,6 +74,7 @@ NOWHERE = ("b", ReadJob("j"), "gone")
 COMPLETED = ReadJob("j", "mine", status="completed", sink="s", outputs=RESULTS)
 RUNNING = replace(COMPLETED, status="running", outputs={})
 CANCELLED = replace(RUNNING, status="cancelled")
+UNKNOWN = replace(RUNNING, status="unknown")
 DONE = ("b", COMPLETED, "final")
 AT_SINK = ("s", ReadResults("j", RESULTS), "final")
 
@@ -91,7 +92,7 @@ def test_a_job_that_completes_with_its_results_breaks_no_promise():
     [
         NOWHERE,
         ("b", RUNNING, "final"),
-        ("b", replace(RUNNING, status="unknown"), "final"),
+        ("b", UNKNOWN, "final"),
         ("b", CANCELLED, "final"),
         ("b", replace(COMPLETED, content="theirs"), "final"),
     ],
@@ -216,6 +217,20 @@ def test_a_lost_majority_may_hide_an_end_but_never_change_it():
     lost = (SUBMIT, ("a", CancelJob("j")), fault("wipe", "a"), fault("wipe", "c"))
     assert broken(*lost, ("b", RUNNING, "final")) == []
     assert broken(*lost, ("b", COMPLETED, "final")) == [STOP_IS_FINAL]
+
+
+def test_no_lost_majority_excuses_unknown_beside_a_node_that_knows_the_end():
+    submit = ("a", replace(JOB, guardians=tuple("abcde")))
+    losses = [fault("destroy", node) for node in "cde"]
+    assert broken(submit, *losses, ("a", UNKNOWN, "final"), ("b", UNKNOWN, "final")) == []
+    assert broken(submit, *losses, DONE, ("a", UNKNOWN, "final")) == [STOP_IS_FINAL]
+
+
+def test_an_origin_that_said_unknown_gets_the_results_that_were_meant_for_it():
+    steps = (("a", replace(JOB, sink="a")), ("a", UNKNOWN))
+    finals = (("a", COMPLETED, "final"), AT_SINK)
+    assert broken(*steps, ("a", ReadResults("j", {0: "x"})), *finals) == [KEPT]
+    assert broken(*steps, ("a", ReadResults("j", RESULTS)), *finals) == []
 
 
 def test_a_restored_node_may_reuse_the_number_of_a_removed_attempt():
