@@ -55,8 +55,8 @@ def backup(
 
     The backup has the node's secret key, settings, letters, jobs, files and results, all as of one
     instant, and the folders of its resident programs. Only you can read it. If a blob or a row of
-    the database is damaged in the home, the exit code is 1, and the backup is written only if it
-    replaces no earlier one.
+    the database is damaged, or a file cannot be copied or keeps changing, the exit code is 1, and
+    the backup is written only if it replaces no earlier one.
 
     Example: meshd backup /mnt/backups/alice-monday
     """
@@ -200,7 +200,8 @@ def _summary(folder: Path, checked: CheckedBackup) -> dict[str, Any]:
         "backup_at": manifest.made_at,
         "files": len(manifest.files),
         "bytes": manifest.size,
-        "damaged": manifest.damaged,
+        "damaged": manifest.damaged_blobs,
+        "lacking_files": manifest.lacking_files,
         "damaged_rows": checked.damaged_rows,
         "skipped": manifest.skipped,
         "resident_folders": checked.folders.included,
@@ -219,11 +220,14 @@ def _warn_of_gaps(checked: CheckedBackup) -> None:
     if checked.damaged_rows:
         lack = f"the backup has lost these rows to damage: {some_names(checked.damaged_rows)}"
         print_warning(f"{lack}; an earlier backup may hold them intact")
-    if manifest.damaged:
-        lack = f"the backup lacks damaged or missing blobs: {some_names(manifest.damaged)}"
+    if blobs := manifest.damaged_blobs:
+        lack = f"the backup lacks damaged or missing blobs: {some_names(blobs)}"
         print_warning(f"{lack}; publish or upload them again")
-    if manifest.skipped:
-        lack = f"the backup leaves out {some_names(manifest.skipped)}"
+    if files := manifest.lacking_files:
+        lack = f"the backup lacks files that could not be copied: {some_names(files)}"
+        print_warning(f"{lack}; check their permissions, names and depth, and back up again")
+    if skipped := sorted(set(manifest.skipped).difference(files)):
+        lack = f"the backup leaves out {some_names(skipped)}"
         print_warning(f"{lack}; copy other homes, linked folders and special files separately")
     if left_out := checked.folders.left_out:
         lack = f"the backup lacks the folders of these resident programs: {some_names(left_out)}"

@@ -325,8 +325,10 @@ def _renew_store(home: Path) -> None:
     """Move the daemon's database aside and create an empty one, for `--new-store`."""
     from meshd.host.adapters.home_lock import HomeLock
     from meshd.host.adapters.store import Store
+    from meshd.host.backup.salvage import finish_salvage
 
     with HomeLock(home), closing(Store(home / STORE)) as store:
+        finish_salvage(home)
         kept = set_store_aside(home)
         store.open()
     print_warning("starting with an empty store" + (f"; the old one is {kept}" if kept else ""))

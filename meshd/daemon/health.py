@@ -27,6 +27,7 @@ SUBJECTS = {
     "files-full": "files wait for room",
     "standing-reset": "a node of a standing job may have lost files or results",
     "standing-result-lost": "a result of a standing job was lost",
+    "store-damaged": "the database was damaged, and confirmed data may be lost",
 }
 """The start of the message for each code whose report only names what is affected."""
 
@@ -69,6 +70,8 @@ ADVICE = {
     "row-set-aside": "check that the node's jobs and files are complete",
     "standing-reset": "check the job's results for gaps, and publish the missing files again",
     "standing-result-lost": f"publish its file again if that still exists; {_CHECK_DISK}",
+    "store-damaged": "the node went on as after a restore, so check its latest letters, jobs and "
+    f"files, and repeat recent revocations; {_CHECK_DISK}",
     "store-filling": _MAKE_ROOM,
     "store-full": _MAKE_ROOM,
     "store-locked": "stop the program that has locked the node's database",

@@ -27,7 +27,7 @@ from meshd.network.forwarding.handshake import DUPLICATE, Neighbour
 from meshd.network.forwarding.link_contacts import EDGE_NS
 from meshd.network.gossip.gossip import DUPLICATE_REPORT_NS
 from meshd.node.health.health import CLOCK_WRONG, EXPIRED
-from meshd.node.health.own_problems import clipped
+from meshd.node.health.own_problems import STORE_DAMAGED, clipped
 from meshd.orbits.sky.timescale import format_time
 from protocols.errors import MeshError
 from protocols.link import Instance
@@ -100,10 +100,10 @@ def _low_disk(context: DaemonContext, *, was_low: bool) -> list[tuple[str, str]]
 
 
 def problems_at_start(context: DaemonContext) -> Iterator[Problem]:
-    """Yield the problems known at startup: unrestored state, and an invalid certificate."""
+    """Yield the problems known at startup: unrestored or lost state, and an invalid certificate."""
     yield from _unrestored(context)
     for each in node_problems(context, context.me):
-        if each.code in (EXPIRED, "certificate-not-yet"):
+        if each.code in (EXPIRED, "certificate-not-yet", STORE_DAMAGED):
             yield Problem(each.code, each.message, each.advice)
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshd.host.adapters.atomic_file import unwritable_error
+from meshd.host.adapters.store_tally import has_tally, parse_stamp, read_stamp
 from protocols.errors import MeshError
 
 if TYPE_CHECKING:
@@ -31,9 +32,9 @@ RESTORE_MARKER = "restore-unfinished"
 """Name of the file that is in a home while a restore exchanges its files."""
 
 USED_MARKER = "store-used"
-"""Name of the file that records that the store has had rows, and a generation that it has reached.
+"""Name of the file that records that the store has had rows, and the stamp of its latest commit.
 
-A store without any rows is then lost, and so is one of an earlier generation.
+A store without any rows has then lost some, and so has one with an earlier stamp.
 """
 
 RESTORE_ADVICE = (
@@ -42,6 +43,9 @@ RESTORE_ADVICE = (
     "copy (meshd up --restored), or start without its letters and jobs: meshd up --new-store"
 )
 """The advice that ends every error message about a lost or corrupt database."""
+
+_EMPTY = "empty, though this home has been used"
+"""The description of a store that has lost all of its rows."""
 
 
 def check_not_backup(home: Path) -> None:
@@ -73,7 +77,7 @@ def check_store_exists(home: Path, *, may_be_older: bool = False) -> None:
 
     Raises:
         MeshError: "store-lost" if the database is missing, empty, an older copy without its log or
-            a file out of a backup, or an error of `check_is_home`.
+            a file out of a backup, or an error of `check_is_home`. A damaged one is not lost.
     """
     check_is_home(home)
     if has_been_used(home) and (loss := _describe_loss(home, may_be_older=may_be_older)):
@@ -85,12 +89,13 @@ def open_for_reading(path: Path) -> closing[sqlite3.Connection]:
     import sqlite3  # Every command imports this module, and few need SQLite.
 
     # A read-only connection never applies a log to the file, but would leave a new log behind.
-    mode = "ro" if _has_log(path) else "rw"
+    mode = "ro" if log_of(path).exists() else "rw"
     return closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode={mode}", uri=True))
 
 
-def _has_log(path: Path) -> bool:
-    return Path(f"{path.resolve()}-wal").exists()
+def log_of(path: Path) -> Path:
+    """Return the path of a database's write-ahead log."""
+    return Path(f"{path.resolve()}-wal")
 
 
 def _describe_loss(home: Path, *, may_be_older: bool) -> str:
@@ -100,54 +105,51 @@ def _describe_loss(home: Path, *, may_be_older: bool) -> str:
     path = home / STORE
     if not path.exists():
         return "missing, though this home has had one"
-    empty = "empty, though this home has been used"
     if not path.stat().st_size:  # SQLite would delete the log of such a file.
-        return empty
-    # A crash always leaves the log, so a store is not refused even if its log has lost its end.
-    generation_min = 0 if may_be_older or _has_log(path) else _recorded_generation(home)
+        return _EMPTY
+    has_log = log_of(path).exists()
+    record = b"" if may_be_older else read_record(home)
     with (
-        suppress(sqlite3.Error, UnicodeDecodeError),  # Opening the store reports any other fault.
+        suppress(sqlite3.Error, UnicodeDecodeError),  # `find_damage` reports any other fault.
         open_for_reading(path) as store,
     ):
         if store.execute("PRAGMA application_id").fetchone()[0] == BACKUP_APPLICATION:
             return "a file out of a backup, which only meshd restore can put back"
-        table = "rows" if (home / USED_MARKER).exists() else "sqlite_master"
-        for name in ("sqlite_master", table):
-            if not store.execute(f"SELECT 1 FROM {name} LIMIT 1").fetchall():
-                return empty
-        if store.execute("PRAGMA schema_version").fetchone()[0] < generation_min:
-            return "an older copy, which lacks the latest changes of this home"
+        # A crash always leaves the log, so only a person puts a sound but older file here alone.
+        if not has_log and (rollback := describe_rollback(home, store, record)):
+            return rollback if store.execute("PRAGMA quick_check(1)").fetchone()[0] == "ok" else ""
     return ""
 
 
-def advance_generation(store: sqlite3.Connection) -> int:
-    """Raise a store's generation within a transaction, and return it.
+def describe_rollback(home: Path, store: sqlite3.Connection, record: bytes) -> str:
+    """Return how a store falls short of what its home has recorded, or "" if it does not."""
+    table = "rows" if (home / USED_MARKER).exists() else "sqlite_master"
+    for name in ("sqlite_master", table) if has_been_used(home) else ():
+        if not store.execute(f"SELECT 1 FROM {name} LIMIT 1").fetchall():
+            return _EMPTY
+    older = "an older copy, which lacks the latest changes of this home"
+    if (recorded := parse_stamp(record)) is None:
+        generation = store.execute("PRAGMA schema_version").fetchone()[0]
+        return older if generation < _recorded_generation(record) else ""
+    if (stamp := read_stamp(store)) is None:
+        return "" if has_tally(store) else older  # `find_damage` reports a damaged stamp.
+    if stamp.store != recorded.store:
+        return older
+    lost = recorded.number - stamp.number
+    return f"an older copy, which lacks the last {lost:,} of its commits" if lost > 0 else ""
 
-    The generation is SQLite's `schema_version`, which every change of the schema increments. It
-    therefore needs neither space nor a table, and earlier releases preserve it.
-    """
-    store.execute("CREATE VIEW generation AS SELECT 1")
-    store.execute("DROP VIEW generation")
-    return int(store.execute("PRAGMA schema_version").fetchone()[0])
 
-
-def record_generation(home: Path, generation: int) -> None:
-    """Record a generation that the store has committed, so that an older copy is refused.
-
-    The record needs no fsync, since one that is lost or stale refuses nothing. It holds the number
-    twice, so that one that is torn or damaged refuses nothing either.
-    """
+def read_record(home: Path) -> bytes:
+    """Return a home's record of its store's latest commit, which is empty if there is none."""
     with suppress(OSError):
-        marker = os.open(home / USED_MARKER, os.O_WRONLY | os.O_CREAT, 0o600)
-        try:
-            os.write(marker, b"%010d\n" % generation * 2)
-        finally:
-            os.close(marker)
+        return (home / USED_MARKER).read_bytes()
+    return b""
 
 
-def _recorded_generation(home: Path) -> int:
-    with suppress(OSError, ValueError):
-        first, second = map(int, (home / USED_MARKER).read_bytes().split())
+def _recorded_generation(record: bytes) -> int:
+    """Return the `schema_version` that release 0.11.0 records twice instead of a stamp, or 0."""
+    with suppress(ValueError):
+        first, second = map(int, record.split())
         return first if first == second else 0
     return 0
 

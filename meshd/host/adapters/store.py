@@ -6,16 +6,18 @@ reveal. The store uses group commit: all commits that arrive while a transaction
 share the next transaction.
 
 Each row has a CRC-32 of its key and value, because SQLite does not notice a flipped bit in a row.
-Earlier releases ignore that column, and a trigger clears it when they change the value.
+Earlier releases ignore that column, and a trigger clears it when they change the value. The
+tally of `store_tally` covers the set of rows and the order of commits.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import sqlite3
 import zlib
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,23 +25,22 @@ import trio
 
 from meshd.core.ports import SET_ASIDE_ROW, StoreBlocked
 from meshd.host.adapters.disk_space import disk_full
-from meshd.host.adapters.lost_store import (
-    RESTORE_ADVICE,
-    STORE_APPLICATION,
-    advance_generation,
-    record_generation,
-)
+from meshd.host.adapters.lost_store import RESTORE_ADVICE, STORE_APPLICATION, USED_MARKER
 from meshd.host.adapters.store_reserve import RENEWAL_COMMITS, StoreReserve
+from meshd.host.adapters.store_tally import Stamp, add_tally, delete_all_rows, read_stamp
 from meshd.host.adapters.threads import run_in_thread
 from protocols.errors import MeshError
 
 SCHEMA = 1
-"""The version of the database schema, which is stored as SQLite's `user_version`."""
+"""The version of the database schema, which is stored as SQLite's `user_version`.
+
+A later version must differ from each earlier one in two bits or more, since one counts as damage.
+"""
 
 _VARIABLES_MAX = 128
 """Maximum number of bound parameters in one SQL statement."""
 
-_CHECKSUM_TRIGGER = """
+CHECKSUM_TRIGGER = """
     CREATE TRIGGER clear_checksum AFTER UPDATE OF key, value ON rows
     WHEN NEW.checksum IS OLD.checksum AND (NEW.value IS NOT OLD.value OR NEW.key IS NOT OLD.key)
     BEGIN UPDATE rows SET checksum = NULL WHERE rowid = NEW.rowid; END
@@ -59,7 +60,7 @@ class Store:
 
     Args:
         keeps_reserve: Whether to preallocate disk space, so that commits succeed on a full disk.
-            Such a store also records its generation in its home, which reveals an older copy.
+            Such a store also records each commit's stamp in its home, which reveals lost commits.
     """
 
     def __init__(self, path: Path, *, keeps_reserve: bool = False) -> None:
@@ -75,6 +76,9 @@ class Store:
         self.damaged_keys: list[str] = []
         """The keys of the rows that the latest `load` has set aside."""
         self._connection: sqlite3.Connection | None = None
+        self._stamp: Stamp | None = None
+        self._record: int | None = None
+        """The descriptor of the file that records the stamp, once there has been a commit."""
         self._writing = trio.Lock()
         self._next_batch = _Batch()
 
@@ -91,6 +95,7 @@ class Store:
             self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             os.close(os.open(self.path, os.O_CREAT | os.O_RDWR, 0o600))
             self._connection = _connect(self.path)
+            self._stamp = read_stamp(self._connection)
         except (sqlite3.Error, OSError, UnicodeDecodeError) as error:
             raise MeshError(
                 "store-failed", f"cannot open {self.path}: {_advised(error)}"
@@ -112,9 +117,7 @@ class Store:
             self.damaged_keys = []
             return _checked_rows(self._connection, self.damaged_keys)
         except (sqlite3.Error, UnicodeDecodeError) as error:
-            raise MeshError(
-                "store-failed", f"cannot read {self.path}: {_advised(error)}"
-            ) from error
+            raise unreadable_store(self.path, error) from error
 
     async def read(self, keys: tuple[str, ...]) -> dict[str, bytes]:
         """Return the committed rows with these keys. One that fails its checksum is empty.
@@ -130,7 +133,7 @@ class Store:
                 with trio.CancelScope(shield=True):  # The thread must not outlast the lock.
                     rows = await run_in_thread(_select, self._connection, keys)
             except (sqlite3.Error, MemoryError) as error:
-                failure = MeshError("store-failed", f"cannot read {self.path}: {_advised(error)}")
+                failure = unreadable_store(self.path, error)
                 raise self._temporary_failure(error) or failure from error
         return rows
 
@@ -168,22 +171,25 @@ class Store:
 
     def close(self) -> None:
         """Checkpoint the write-ahead log and close the database. `load` and `commit` reopen it."""
+        if self._record is not None:
+            os.close(self._record)
+            self._record = None
         if self._connection is not None:
-            if self._reserve is not None and self.transactions and self.failure is None:
-                self._outdate_copies(self._connection)
             self._connection.close()
             self._connection = None
             if self._reserve is not None:
                 self._reserve.on_closed()
 
-    def _outdate_copies(self, connection: sqlite3.Connection) -> None:
-        """Begin a generation that no copy of the open store has, unless the disk refuses that."""
-        with suppress(sqlite3.Error):
-            connection.execute("PRAGMA busy_timeout = 0")
-            connection.execute("BEGIN IMMEDIATE")
-            generation = advance_generation(connection)
-            connection.execute("COMMIT")
-            record_generation(self.path.parent, generation)
+    def _record_stamp(self, stamp: Stamp) -> None:
+        """Record a commit outside the store, before it is confirmed.
+
+        An fsync would double the cost of a commit, and a stale record raises no false alarm.
+        """
+        with suppress(OSError):
+            if self._record is None:
+                path = self.path.with_name(USED_MARKER)
+                self._record = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
+            os.pwrite(self._record, stamp.encode(), 0)
 
     def _write(self, batch: _Batch) -> None:
         if self.failure is not None:
@@ -195,13 +201,14 @@ class Store:
             _change(connection, dict(batch.rows))
             is_due = self.transactions % RENEWAL_COMMITS == 0
             has_grown = is_due and self._reserve is not None and self._reserve.renew(connection)
-            # A renewal may end in a checkpoint, so the next commit is the first that needs the log.
-            follows_renewal = self._reserve is not None and self.transactions % RENEWAL_COMMITS == 1
-            generation = advance_generation(connection) if follows_renewal else 0
+            # A damaged stamp stays as it is, so that the next start finds it.
+            if stamp := self._stamp and Stamp(self._stamp.store, self._stamp.number + 1):
+                connection.execute("UPDATE tally SET stamp = ?", (stamp.encode(),))
             connection.execute("COMMIT")
             self.transactions += 1
-            if generation:
-                record_generation(self.path.parent, generation)
+            self._stamp = stamp
+            if stamp and self._reserve is not None:
+                self._record_stamp(stamp)
             if has_grown:
                 with suppress(sqlite3.Error):  # The rows are in the log, whatever happens here.
                     connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
@@ -248,15 +255,30 @@ class _Batch:
         self.blocked: StoreBlocked | None = None
 
 
+def write_store(path: Path, rows: dict[str, bytes | None]) -> None:
+    """Write rows to a store that nobody has open, creating it if necessary, and leave no log.
+
+    Raises:
+        sqlite3.Error: The rows may not be in the database's own file.
+    """
+    path.touch(mode=0o600)
+    with closing(_connect(path)) as connection:
+        connection.execute("BEGIN IMMEDIATE")
+        _change(connection, rows)
+        connection.execute("COMMIT")
+        connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")  # Closing would hide a failure.
+
+
 def _select(connection: sqlite3.Connection, keys: tuple[str, ...]) -> dict[str, bytes]:
     rows: dict[str, bytes] = {}
-    query = "SELECT key, CAST(value AS BLOB), CAST(checksum AS INTEGER) FROM rows WHERE key IN"
-    for at in range(0, len(keys), _VARIABLES_MAX):
-        some = keys[at : at + _VARIABLES_MAX]
-        marks = ",".join("?" * len(some))
-        for key, value, checksum in connection.execute(f"{query} ({marks})", some).fetchall():
-            is_sound = value is not None and checksum in (None, _checksum(key.encode(), value))
-            rows[key] = value if is_sound else b""
+    query = "SELECT CAST(key AS BLOB), CAST(value AS BLOB), CAST(checksum AS INTEGER) FROM rows"
+    for method in ("", "NOT INDEXED"):  # A damaged index may hide a row that the table has.
+        if wanted := [key for key in keys if key not in rows]:
+            clause = f"{method} WHERE key IN (SELECT value FROM json_each(?))"
+            found = connection.execute(f"{query} {clause}", (json.dumps(wanted),)).fetchall()
+            for key, value, checksum in found:
+                is_sound = value is not None and checksum in (None, _checksum(key, value))
+                rows[key.decode(errors="backslashreplace")] = value if is_sound else b""
     return rows
 
 
@@ -312,9 +334,17 @@ class TableScan(NamedTuple):
 def read_rows(connection: sqlite3.Connection) -> TableScan:
     """Read and verify the rows of a store of any release, without using its index or writing."""
     scan = TableScan({}, [], {}, [])
+    scan_rows(connection, scan, "ORDER BY rowid")
+    return scan
+
+
+def scan_rows(
+    connection: sqlite3.Connection, scan: TableScan, clause: str, *values: object
+) -> None:
+    """Verify the rows that an SQL clause selects, and add each to a scan as soon as it is read."""
     column = "checksum" if _has_checksums(connection) else "NULL"
     query = f"SELECT CAST(key AS BLOB), CAST(value AS BLOB), CAST({column} AS INTEGER) FROM rows"
-    for stored_key, value, checksum in connection.execute(f"{query} ORDER BY rowid"):
+    for stored_key, value, checksum in connection.execute(f"{query} {clause}", values):
         scan.keys.append(stored_key := stored_key or b"")
         key = stored_key.decode(errors="backslashreplace")
         if value is None or checksum not in (None, _checksum(stored_key, value)):
@@ -323,7 +353,6 @@ def read_rows(connection: sqlite3.Connection) -> TableScan:
         elif checksum is None:
             scan.unchecked[key] = value
         scan.rows[key] = value or b""
-    return scan
 
 
 def _checked_rows(
@@ -355,7 +384,7 @@ def _rewrite(
     try:
         connection.execute("BEGIN IMMEDIATE")
         if is_whole:
-            connection.execute("DELETE FROM rows")
+            delete_all_rows(connection)
         _change(connection, rows)
         connection.execute("COMMIT")
     except sqlite3.OperationalError:  # The disk is full or locked, so the next start does this.
@@ -373,6 +402,11 @@ def is_corruption(error: Exception) -> bool:
     """Return whether an error proves that a database is damaged, unlike a lock or a failed read."""
     is_garbled = isinstance(error, UnicodeDecodeError)  # SQLite's message quotes a damaged schema.
     return is_garbled or error_name(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB"))
+
+
+def unreadable_store(path: Path, error: Exception) -> MeshError:
+    """Return the "store-failed" error for a failed read of a store."""
+    return MeshError("store-failed", f"cannot read {path}: {_advised(error)}")
 
 
 def _advised(error: Exception) -> str:
@@ -400,6 +434,7 @@ def _connect(path: Path) -> sqlite3.Connection:
             connection.execute(f"PRAGMA user_version = {SCHEMA}")
             connection.execute("COMMIT")
         _add_checksums(connection)
+        add_tally(connection)
     except BaseException:
         connection.close()
         raise
@@ -416,13 +451,13 @@ def _add_checksums(connection: sqlite3.Connection) -> None:
     if not _has_checksums(connection):
         connection.execute("BEGIN IMMEDIATE")
         connection.execute("ALTER TABLE rows ADD COLUMN checksum INTEGER")
-        connection.execute(_CHECKSUM_TRIGGER)
+        connection.execute(CHECKSUM_TRIGGER)
         connection.execute("COMMIT")
 
 
 def _check_schema(path: Path, connection: sqlite3.Connection) -> int:
-    schema = _setting(connection, "user_version")
-    application = _setting(connection, "application_id")
+    schema = setting(connection, "user_version")
+    application = setting(connection, "application_id")
     tables = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if application != STORE_APPLICATION and (application or tables):
         message = f"{path} is another program's database: choose another home"
@@ -436,5 +471,6 @@ def _check_schema(path: Path, connection: sqlite3.Connection) -> int:
     return schema
 
 
-def _setting(connection: sqlite3.Connection, name: str) -> int:
+def setting(connection: sqlite3.Connection, name: str) -> int:
+    """Return the number that a pragma of a database holds."""
     return int(connection.execute(f"PRAGMA {name}").fetchone()[0])

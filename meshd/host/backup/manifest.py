@@ -42,9 +42,22 @@ class BackupManifest(msgspec.Struct, frozen=True):
     files: dict[str, BackupFile]
     """Every file by its path within the backup."""
     damaged: list[str]
-    """The pinned blobs that are left out, because they were damaged or missing in the home."""
+    """The pinned blobs that were damaged or missing in the home, and the files that are lacking."""
     skipped: list[str]
-    """The user's entries that are left out: other homes, links to folders and special files."""
+    """The user's entries that are left out: other homes, links to folders and special files.
+
+    An entry that is `damaged` too is a file or a folder that could not be copied.
+    """
+
+    @property
+    def lacking_files(self) -> list[str]:
+        """The files and folders that should be in the backup, but could not be copied."""
+        return sorted(set(self.damaged).intersection(self.skipped))
+
+    @property
+    def damaged_blobs(self) -> list[str]:
+        """The pinned blobs that are left out, because they were damaged or missing in the home."""
+        return sorted(set(self.damaged).difference(self.skipped))
 
     @property
     def size(self) -> int:
@@ -77,8 +90,8 @@ class CheckedBackup(msgspec.Struct, frozen=True):
 
     @property
     def is_intact(self) -> bool:
-        """Whether the backup has lost neither a blob nor a row to damage."""
-        return not (self.manifest.damaged or self.damaged_rows)
+        """Whether the backup has every blob, row and file, and none of them may be torn."""
+        return not (self.manifest.damaged or self.damaged_rows or self.folders.changed)
 
 
 class _Envelope(msgspec.Struct, frozen=True):

@@ -12,6 +12,7 @@ import io
 import os
 import stat
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 from urllib.parse import quote, unquote_to_bytes
@@ -51,6 +52,8 @@ class FolderCopies:
     def __init__(self, copier: FileCopier) -> None:
         self.files: dict[str, BackupFile] = {}
         self.skipped: list[str] = []
+        self.lacking: list[str] = []
+        """The skipped entries that have content, unlike a socket or a pipe."""
         self._copier = copier
         self._index: dict[str, _Entry] = {}
         self._companions: set[Path] = set()
@@ -58,6 +61,11 @@ class FolderCopies:
 
     def copy_all(self, home: Path) -> None:
         """Copy every folder with its owner file, and write its index."""
+        # This raises for an inaccessible folder, which `folder_owners` would pass over.
+        with suppress(FileNotFoundError, NotADirectoryError):
+            for path in (home / RESIDENT_DATA).iterdir():
+                with suppress(FileNotFoundError):
+                    path.stat()
         for folder, owner in folder_owners(home).items():
             top = Path(RESIDENT_DATA, folder.name)
             self._index = {}
@@ -70,7 +78,11 @@ class FolderCopies:
             if owner:
                 self._write(str(owner_path(top)), OwnerRecord.from_owner(owner))
             elif os.path.lexists(owner_path(folder)):
-                self.skipped.append(_shown(owner_path(top)))
+                self._lack(owner_path(top))
+
+    def _lack(self, path: Path) -> None:
+        self.skipped.append(_shown(path))
+        self.lacking.append(_shown(path))
 
     def _write(self, name: str, value: object) -> None:
         self.files[name] = self._copier.copy(io.BytesIO(msgspec.json.encode(value)), name)
@@ -86,7 +98,7 @@ class FolderCopies:
             except OSError as error:
                 if error.errno not in (errno.EACCES, errno.ELOOP, errno.ENOTDIR):
                     raise
-                self.skipped.append(_shown(path / name))
+                self._lack(path / name)
 
     def _copy_entry(self, folder: int, path: Path) -> None:
         status = os.stat(path.name, dir_fd=folder, follow_symlinks=False)
@@ -103,6 +115,8 @@ class FolderCopies:
                 self._copy_children(child, path)
             finally:
                 os.close(child)
+        elif stat.S_ISDIR(status.st_mode):
+            self._lack(path)
         else:
             self.skipped.append(_shown(path))
 

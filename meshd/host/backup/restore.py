@@ -32,9 +32,9 @@ from meshd.host.adapters.lost_store import (
     RESTORE_MARKER,
     STORE,
     STORE_APPLICATION,
+    USED_MARKER,
     check_not_backup,
     check_store_exists,
-    record_generation,
 )
 from meshd.host.adapters.owner_files import folder_owners
 from meshd.host.adapters.store import Store
@@ -163,7 +163,7 @@ def declare_rollback(home: Path, now: Instant) -> Restoration:
             raise MeshError("bad-home", f"{message}; put back all of it, or omit --restored")
     with explaining_errors(f"declare {home} restored", home), HomeLock(home):
         restoration = _declare(home, now, None, None)
-        record_generation(home, 0)
+        write_atomically(home / USED_MARKER, b"")
         return restoration
 
 

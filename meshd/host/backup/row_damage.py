@@ -17,6 +17,7 @@ from meshd.core.ports import SET_ASIDE_ROW
 from meshd.host.adapters.home_lock import HomeLock
 from meshd.host.adapters.lost_store import STORE, check_store_exists
 from meshd.host.adapters.store import Store, read_rows
+from meshd.host.adapters.store_damage import check_undamaged
 from meshd.node.row_checks import CheckedRows
 from meshd.node.stored_rows import check_rows
 from protocols.errors import MeshError
@@ -43,12 +44,13 @@ def discard_damaged_rows(home: Path) -> tuple[str, ...]:
     """Delete the damaged rows of a stopped daemon's store, and return their keys.
 
     Raises:
-        MeshError: If the home has no usable store, or a daemon is running there.
+        MeshError: If the home has no usable store, more than rows are damaged, or a daemon runs.
     """
     check_store_exists(home)
     if not (home / STORE).exists():
         raise MeshError("bad-home", f"no daemon has run in {home}; name its home with --home")
     with HomeLock(home), closing(Store(home / STORE)) as store:
+        check_undamaged(home)
         checked = check_rows(store.load())
         sound = {key for key, _ in checked.usable}  # A key may have been written again since.
         keys = [SET_ASIDE_ROW.prefix + key for key in checked.set_aside]

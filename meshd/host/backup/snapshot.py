@@ -28,6 +28,7 @@ from meshd.host.adapters.atomic_file import draft_of, fsync_path
 from meshd.host.adapters.blob_scan import RELEASED_SUFFIX
 from meshd.host.adapters.blob_store import SMALL_DATABASE
 from meshd.host.adapters.clock import system_time_text
+from meshd.host.adapters.home_folder import RESIDENT_DATA
 from meshd.host.adapters.identity import load
 from meshd.host.adapters.lost_store import (
     BACKUP_APPLICATION,
@@ -38,6 +39,7 @@ from meshd.host.adapters.lost_store import (
 )
 from meshd.host.adapters.processes import raise_file_limit
 from meshd.host.adapters.store import error_name, is_corruption
+from meshd.host.adapters.store_damage import check_undamaged
 from meshd.host.backup.copying import (
     CHUNK_BYTES,
     FileCopier,
@@ -80,7 +82,7 @@ def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -
 
     Args:
         force: Whether an earlier backup of the same node in `folder` may be replaced. A backup
-            with damaged blobs or rows never replaces one.
+            that is not intact never replaces one.
 
     Raises:
         MeshError: "target-exists", "disk-full", "copy-failed", or an error about the home's store.
@@ -89,6 +91,7 @@ def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -
         check_store_exists(home)
         if not (home / STORE).exists():
             raise MeshError("bad-home", f"no daemon has run in {home}; name its home with --home")
+        check_undamaged(home)
         node = load(home / KEY).node_id
         folder = folder.resolve()
         if folder.is_relative_to(home.resolve()):
@@ -101,20 +104,28 @@ def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -
                 message = f"the disk of {folder} cannot keep the node's key private; choose another"
                 raise MeshError("key-permissions", message)
             backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node)
-            if replaces and not backup.is_intact:
-                raise _not_replaced(home, folder, backup)
+            left_out = backup.folders.left_out
+            gone = [each for each in left_out if (folder / RESIDENT_DATA / each).exists()]
+            if replaces and (gone or not backup.is_intact):
+                raise _not_replaced(home, folder, backup, gone)
             _publish(draft, folder, replaces=replaces)
         finally:
             shutil.rmtree(draft, ignore_errors=True)
     return backup
 
 
-def _not_replaced(home: Path, folder: Path, backup: CheckedBackup) -> MeshError:
+def _not_replaced(home: Path, folder: Path, backup: CheckedBackup, gone: list[str]) -> MeshError:
     """Return the error for a damaged backup that would have replaced an earlier one."""
     damage = []
     advice = "back up to a new folder"
-    if blobs := backup.manifest.damaged:
+    if blobs := backup.manifest.damaged_blobs:
         damage.append(f"damaged blobs ({some_names(blobs, 3)})")
+    if files := backup.manifest.lacking_files:
+        damage.append(f"files that cannot be copied ({some_names(files, 3)})")
+    if changed := backup.folders.changed:
+        damage.append(f"files that keep changing ({some_names(changed, 3)})")
+    if gone:
+        damage.append(f"lost the folders of resident programs ({some_names(gone, 3)})")
     if rows := backup.damaged_rows:
         damage.append(f"damaged rows ({some_names(rows, 3)})")
         advice += f". Then restore the earlier backup, or give those rows up: {DISCARD_ADVICE}"
@@ -168,6 +179,7 @@ class _Snapshot:
         self._blobs = _BlobCopies(home / BLOBS, copier)
         self._files: dict[str, BackupFile] = {}
         self._skipped: list[str] = []
+        self._lacking: list[str] = []
         self._made_at = ""
         self._rows: CheckedRows
 
@@ -192,7 +204,7 @@ class _Snapshot:
             homes=[str(self._home), str(self._home.resolve())],
             made_at=self._made_at,
             files=self._files | self._blobs.files | folders.files,
-            damaged=sorted(self._blobs.damaged),
+            damaged=sorted(self._blobs.damaged) + self._lacking + folders.lacking,
             skipped=self._skipped + folders.skipped,
         )
         self._copier.copy(io.BytesIO(manifest.encode()), BACKUP_MANIFEST)
@@ -262,17 +274,22 @@ class _Snapshot:
         relative = str(path.relative_to(self._home))
         name = os.fsencode(relative).decode(errors="replace")  # The manifest is UTF-8.
         is_plain = name == relative and name != SNAPSHOT
+        with suppress(FileNotFoundError):
+            path.lstat()  # The tests below would take an inaccessible file for a special one.
+        is_folder = path.is_dir() and not path.is_symlink() and not (path / KEY).exists()
         if is_plain and path.is_file():
             status = path.stat()
             self._copier.expect(status.st_size)
             with path.open("rb") as file:
                 is_executable = bool(status.st_mode & stat.S_IXUSR)
                 self._files[name] = self._copier.copy(file, name, is_executable=is_executable)
-        elif is_plain and path.is_dir() and not path.is_symlink() and not (path / KEY).exists():
+        elif is_plain and is_folder:
             for child in sorted(path.iterdir()):
                 self._copy_other(child)
         else:
             self._skipped.append(name)
+            if is_folder or path.is_file():
+                self._lacking.append(name)
 
 
 class _BlobCopies:

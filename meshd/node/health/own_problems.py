@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -51,6 +51,12 @@ class ProblemsRow(msgspec.Struct, frozen=True, array_like=True):
 PROBLEMS_ROW = RowKind("problems", packed(ProblemsRow), RowPolicy.SOFT_STATE)
 """The stored row that holds the `ProblemsRow`."""
 
+STORE_DAMAGED = "store-damaged"
+"""The code of a start at which the store was damaged, and was replaced by what could be read."""
+
+DAMAGE_ROW = RowKind("damage", bytes.decode, RowPolicy.FACT)
+"""The stored row that describes such damage, until it has been counted as an incident."""
+
 
 class OwnProblems:
     """The present problems of this node, with at most one for each code."""
@@ -65,6 +71,7 @@ class OwnProblems:
         self._saved = ProblemsRow()
         self._before_restart: dict[str, Instant] = {}
         self._resume_until: Instant = 0
+        self._has_damage_row = False
 
     def __bool__(self) -> bool:
         return bool(self._since or self._incidents)
@@ -100,7 +107,7 @@ class OwnProblems:
         ends = [each.expires_at for each in self._incidents.values() if each.expires_at]
         return self._steady.mission_time(min(ends)) if ends else None
 
-    def restore(self, rows: Iterable[tuple[str, bytes]], now: Instant) -> None:
+    def restore(self, rows: Sequence[tuple[str, bytes]], now: Instant) -> None:
         """Load the incidents. A condition holds again only once its source has found it again."""
         for key, value in rows:
             if key == PROBLEMS_ROW.prefix:
@@ -109,6 +116,9 @@ class OwnProblems:
         self._shown_until = self._saved.shown_until
         self._before_restart = dict(self._saved.since)
         self._resume_until = self._steady.read(now) + RESUME_NS
+        if damage := DAMAGE_ROW.read_one(rows):
+            self.count(STORE_DAMAGED, damage, now)
+            self._has_damage_row = True
 
     def set(self, source: str, problems: Iterable[tuple[str, str]], now: Instant) -> bool:
         """Replace the conditions that a source has found, and return whether they differ."""
@@ -154,13 +164,17 @@ class OwnProblems:
                 self._incidents[code] = replace(each, expires_at=steady + INCIDENT_NS)
 
     def save(self) -> list[Persist]:
-        """Return the effect that stores the problems, unless the stored row is up to date."""
+        """Return the effects that store the problems, unless the stored row is up to date."""
         since = {**self._before_restart, **self._since}
         row = ProblemsRow(since, dict(self._incidents), self._shown_until)
         if row == self._saved:
             return []
         self._saved = row
-        return [Persist(PROBLEMS_ROW.prefix, msgspec.msgpack.encode(row))]
+        effects = [Persist(PROBLEMS_ROW.prefix, msgspec.msgpack.encode(row))]
+        if self._has_damage_row:
+            effects.append(Persist(DAMAGE_ROW.prefix, None))
+            self._has_damage_row = False
+        return effects
 
 
 def date_of(steady: SteadyClock, stamp: Instant) -> Instant:

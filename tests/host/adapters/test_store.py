@@ -183,6 +183,13 @@ async def test_a_flipped_bit_in_the_index_does_not_keep_a_deleted_row_alive(path
     assert loaded(path) == ({"job/two": b"sound"}, [])
 
 
+async def test_a_flipped_bit_in_the_index_hides_no_row_from_a_read(path: Path) -> None:
+    await stored(path)
+    flip(path, b"job/one", occurrence=1)
+    with closing(Store(path)) as store:
+        assert await store.read(("job/one", "job/none")) == {"job/one": b"echo 10"}
+
+
 async def test_rows_that_an_earlier_release_writes_are_accepted_and_then_checked(
     path: Path,
 ) -> None:

@@ -69,6 +69,13 @@ def test_a_torn_or_damaged_mark_refuses_nothing(running: UsedHome, mark: bytes) 
     check_store_exists(running.path)
 
 
+def test_the_generation_that_release_0_11_records_still_refuses_a_copy(running: UsedHome) -> None:
+    running.close()
+    (running.path / USED_MARKER).write_bytes(b"0000000099\n" * 2)
+    with refused("store-lost", "older copy"):
+        check_store_exists(running.path)
+
+
 def test_a_restored_or_new_store_is_not_compared_with_the_earlier_one(running: UsedHome) -> None:
     running.back_up()
     running.restore(running.path)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -13,7 +15,7 @@ import pytest
 import trio
 from msgspec import msgpack
 
-from meshd.host.backup import copying, snapshot
+from meshd.host.backup import copying, program_folders, snapshot
 from meshd.host.backup.program_folders import FOLDER_DEPTH_MAX
 from meshd.host.backup.restore import verify_backup
 from meshd.scheduler.residents.copy_rows import CopyRow
@@ -134,6 +136,35 @@ def test_a_file_that_keeps_growing_and_a_deep_folder_are_named(home: UsedHome, f
         checked = back_up(home, lambda *_: log.write(b"."))
     assert checked.manifest.skipped == [str(deep.relative_to(home.path))]
     assert verify_backup(home.backup, ignore).folders.changed == (f"{FOLDER}/data",)
+
+
+@pytest.mark.parametrize("fault", ["cannot be copied", "keep changing", "lost the folders"])
+def test_a_backup_that_lacks_a_file_replaces_no_complete_one(home, folder, monkeypatch, fault):
+    def forbid(*_: object) -> bool:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    assert back_up(home).is_intact
+    with (folder / "data").open("ab", buffering=0) as log, refused("target-exists", fault):
+        if fault == "cannot be copied":
+            monkeypatch.setattr(program_folders, "copy_live_file", forbid)
+        elif fault == "lost the folders":
+            shutil.rmtree(folder)
+        back_up(home, lambda *_: log.write(b"."))
+    assert (home.backup / FOLDER / "data").read_text() == "old"
+
+
+def test_the_check_of_a_backup_that_lacks_a_file_fails(home: UsedHome, folder: Path) -> None:
+    os.mkfifo(folder / "pipe")
+    assert back_up(home).is_intact
+    shutil.rmtree(home.backup)
+    (home.path / "store.snapshot").write_text("a user's file with a reserved name")
+    back_up(home)
+    checked = verify_backup(home.backup, ignore)
+    assert not checked.is_intact
+    assert (checked.manifest.lacking_files, checked.manifest.damaged_blobs) == (
+        ["store.snapshot"],
+        [],
+    )
 
 
 @pytest.mark.long
