@@ -8,7 +8,7 @@ from meshd.core import Persist
 from meshd.network.letters.letters import Letters
 from meshd.network.letters.mailbox import Mailbox
 from meshd.network.letters.outbox import LetterOutbox
-from meshd.network.letters.tombstones import Tombstones
+from meshd.network.letters.tombstones import LetterTombstones
 from tests.mutants.registry import mutant
 from tests.mutants.seed_kinds import LOSSY_STREAMS
 
@@ -27,7 +27,7 @@ def read_twice(original):
     return lambda self, stored: None
 
 
-@mutant("letters that were read are forgotten at once", Tombstones, "add")
+@mutant("letters that were read are forgotten at once", LetterTombstones, "add")
 def read_letters_forgotten(original):
     return lambda self, source, letter, until: []
 

@@ -13,7 +13,7 @@ from meshd.cluster.steady_clock import SteadyClock
 from meshd.core import Effect, LetterArrived, Persist
 from meshd.core.rows import RowKind, RowPolicy, decode_count, packed
 from meshd.network.letters.quotas import LetterQuotas
-from meshd.network.letters.tombstones import Tombstones
+from meshd.network.letters.tombstones import LetterTombstones
 from protocols.bounds import NANOSECONDS_MAX, Count
 from protocols.letter import (
     LETTER_LIFETIME_S,
@@ -110,7 +110,7 @@ class Mailbox:
         """The sequence number of the letter that each stream has released last, in any epoch."""
         self._epochs: dict[Stream, dict[int, int]] = {}
         """The last released number of each stream by epoch, least recently active epoch first."""
-        self.tombstones = Tombstones()
+        self.tombstones = LetterTombstones()
         self._quotas = LetterQuotas()
         self._by_port: dict[str, dict[int, StoredLetter]] = {}
         self.refusing: dict[str, None] = {}

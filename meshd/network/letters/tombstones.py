@@ -39,7 +39,7 @@ class _Epoch:
     settled: LettersSettled | None = None
 
 
-class Tombstones:
+class LetterTombstones:
     """Remembers read letters by sender and epoch. Epoch 0 has those that no report will cover."""
 
     def __init__(self) -> None:
