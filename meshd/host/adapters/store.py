@@ -132,7 +132,7 @@ class Store:
             try:
                 with trio.CancelScope(shield=True):  # The thread must not outlast the lock.
                     rows = await run_in_thread(_select, self._connection, keys)
-            except (sqlite3.Error, MemoryError) as error:
+            except (sqlite3.Error, MemoryError, UnicodeDecodeError) as error:
                 failure = unreadable_store(self.path, error)
                 raise self._temporary_failure(error) or failure from error
         return rows
@@ -212,7 +212,7 @@ class Store:
             if has_grown:
                 with suppress(sqlite3.Error):  # The rows are in the log, whatever happens here.
                     connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
-        except (sqlite3.Error, OSError, MemoryError) as error:
+        except (sqlite3.Error, OSError, MemoryError, UnicodeDecodeError) as error:
             batch.blocked = self._temporary_failure(error)
             if batch.blocked is not None:
                 with suppress(sqlite3.Error):  # SQLite may have rolled back already
