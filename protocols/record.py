@@ -236,9 +236,10 @@ class LinkState(msgspec.Struct, frozen=True, array_like=True, tag="links"):
     """A link-state advertisement that lists where a node's links differ from the contact plan.
 
     Each end of a standing link lists the other in its `LinkState` while the link is up. Every
-    node's routing then includes a link in the direction from the author to that peer. The peer is
-    found by its tag among the nodes with a known presence. A node that publishes neither a presence
-    nor a link state can therefore be reached only by its direct neighbours.
+    node's routing then includes a link in the direction from the author to that peer, unless the
+    peer denies it: the peer has a link state that lacks the author and has room for more. The peer
+    is found by its tag among the nodes with a known presence. A node that publishes neither a
+    presence nor a link state can therefore be reached only by its direct neighbours.
     """
 
     standing: Annotated[tuple[StandingLink, ...], Meta(max_length=STANDING_MAX)]

@@ -39,7 +39,7 @@ class KnownLinks:
     down: Set[tuple[NodeId, NodeId]]
     """The planned links that are reported down, each as (reporting node, its peer)."""
     standing: Mapping[NodeId, Mapping[NodeId, Duration]]
-    """The delays of the standing links that each node has reported, by peer."""
+    """The delays of the standing links that each node reports and no peer denies, by peer."""
     gone: Set[NodeId]
     """The nodes that no link may enter."""
     me: NodeId

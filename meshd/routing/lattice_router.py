@@ -188,6 +188,8 @@ class LatticeRouter(Router):
         else:
             self._linked.pop(event.node, None)
             self._light_times.pop(event.node, None)
+            if event.node in self._link_states.standing:
+                self.paths.forget_through(self.address_of(event.node))
         self._update_ready(now)
         self._snapshots = {}
         self._peeked = {}
@@ -506,13 +508,13 @@ class LatticeRouter(Router):
         if (known := self._snapshots.get(tick)) is not None:
             return known
         ends = self.directory.tags.ends
-        reported = self._link_states.reported.items()
+        undenied = self._link_states.undenied()
         links = KnownLinks(
             self.lattice,
             tick,
             self.directory.occupants(),
             down=frozenset(self._down_links()),
-            standing={node: dict(ends(each.standing)) for node, each in reported if each.standing},
+            standing={node: dict(ends(links)) for node, links in undenied.items()},
             gone=frozenset(self._gone()),
             me=self._me,
             ready=frozenset(self._ready),

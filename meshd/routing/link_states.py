@@ -2,6 +2,9 @@
 
 Each node gossips its own as a `LinkState`. A node trusts what it has seen of its own links over any
 statement about them, because gossip may still carry one from before its restart.
+
+A node that loses its last link cannot withdraw its report of it. As in OSPF's two-way check
+(RFC 2328, section 16.1), a standing link therefore counts only while neither end denies it.
 """
 
 from __future__ import annotations
@@ -52,6 +55,33 @@ class LinkStates:
     def by_node(self) -> dict[NodeId, LinkState]:
         """Return the link state of every node that has one, including this node."""
         return {**self.reported, self._me: self.own}
+
+    def undenied(self) -> dict[NodeId, tuple[StandingLink, ...]]:
+        """Return the standing links that routes may use, for each node that has any.
+
+        A peer denies a link if its link state lacks it. A peer denies nothing if its link state is
+        unknown, or is so long that it may have been truncated. This node's own links always count.
+        """
+        states = self.by_node()
+        listed = {
+            tag_of(node): {link.peer for link in state.standing}
+            for node, state in states.items()
+            if len(state.standing) < STANDING_MAX
+        }
+        listed[tag_of(self._me)] = {link.peer for link in self.standing.values()}
+
+        def counts(node: NodeId, link: StandingLink) -> bool:
+            return node == self._me or link.peer not in listed or tag_of(node) in listed[link.peer]
+
+        return {
+            node: links
+            for node, state in states.items()
+            if (links := tuple(link for link in state.standing if counts(node, link)))
+        }
+
+    def of(self, node: NodeId) -> LinkState | None:
+        """Return the link state of one node, or None if it has reported none."""
+        return self.own if node == self._me else self.reported.get(node)
 
     def mentions(self, node: NodeId) -> bool:
         """Return whether any node reports a standing or a failed link to `node`."""

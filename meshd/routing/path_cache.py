@@ -65,6 +65,11 @@ class PathCache:
     def forget_failures(self) -> None:
         self._paths = {key: path for key, path in self._paths.items() if path.addresses}
 
+    def forget_through(self, neighbour: NodeId) -> None:
+        """Discard the paths whose first hop leads to the address `neighbour`."""
+        paths = self._paths.items()
+        self._paths = {key: path for key, path in paths if neighbour not in path.addresses[1:2]}
+
     def begin_search(self, key: PathKey) -> int | None:
         """Return the number of a new search, or None if it is running already or must wait."""
         if key in self._searches.values() or len(self._searches) >= SEARCHES_MAX:

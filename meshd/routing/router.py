@@ -273,8 +273,7 @@ class Router(ABC):
         """Find the nodes at retired sites and their last contacts, and signal any change."""
         if not (self._retired or self.cluster.outages.departures):
             return []
-        states = self._link_states.by_node()
-        wired = {node for node, state in states.items() if state.standing}
+        wired = set(self._link_states.undenied())
         departures = departures_of(self._retired, self.directory, self._loaded_plan, wired)
         return self.cluster.outages.set_departures(departures, now)
 
@@ -380,15 +379,10 @@ class Router(ABC):
         if self._overlay is None:
             index = self.node_index
             vertex = index.vertex
-            states = self._link_states.by_node()
             standing = {
-                vertex[node]: tuple(
-                    (vertex[peer], delay)
-                    for peer, delay in self.directory.tags.ends(state.standing)
-                    if not self._is_out(node) and not self._is_out(peer)
-                )
-                for node, state in sorted(states.items())
-                if state.standing and node in vertex
+                vertex[node]: tuple((vertex[peer], ns) for peer, ns in self._ends(node, links))
+                for node, links in sorted(self._link_states.undenied().items())
+                if node in vertex
             }
             # A retired node has no contacts, and stays in reach of whoever links to it anyway.
             at = self.cluster.outages.changed_at
@@ -406,6 +400,11 @@ class Router(ABC):
                 vacant=index.absent,
             )
         return self._overlay
+
+    def _ends(self, node: NodeId, links: Iterable[StandingLink]) -> list[tuple[NodeId, Duration]]:
+        """Return the known peer and the delay of each link of a node that no outage interrupts."""
+        ends = () if self._is_out(node) else self.directory.tags.ends(links)
+        return [(peer, delay_ns) for peer, delay_ns in ends if not self._is_out(peer)]
 
     @property
     def thin_links(self) -> Mapping[tuple[NodeId, NodeId], int]:
@@ -592,7 +591,10 @@ class Router(ABC):
 
     @abstractmethod
     def peers_of(self, node: NodeId, now: Instant) -> list[NodeId]:
-        """Return the known nodes to which a node has a standing link or an open contact."""
+        """Return the known nodes to which a node reports a standing link or has an open contact.
+
+        Outside a lattice this includes a peer that denies the link, although no route uses it.
+        """
 
     @abstractmethod
     def check_neighbour(self, plan_ids: tuple[str, str]) -> None:

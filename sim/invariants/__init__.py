@@ -70,6 +70,7 @@ from sim.invariants.residents import ResidentRollouts, SingleResidents
 from sim.invariants.reuse import ReusedOutputs
 from sim.invariants.revocations import FinalRevocations
 from sim.invariants.revoked_jobs import RevokedJobs
+from sim.invariants.routes import ExistingLinks
 from sim.invariants.services import ServiceContinuity
 from sim.invariants.silences import SurvivingRuns
 from sim.invariants.sky import SkyAgreement
@@ -96,6 +97,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     OutagePlanning,
     QuietGaps,
     PassLinks,
+    ExistingLinks,
     SkyAgreement,
     LeaseSafety,
     SurvivingRuns,

@@ -123,6 +123,25 @@ def test_link_follows_the_pass_although_the_satellite_restarts_before_it(tmp_pat
         meshd("local", "down", home=tmp_path)
 
 
+@pytest.mark.long
+@pytest.mark.extended
+def test_no_daemon_routes_over_the_links_that_introduced_the_fleet(tmp_path: Path) -> None:
+    path = tmp_path / "fleet.toml"
+    path.write_text(
+        'constellation = "D:8000:0:2/1/0"\nstations = ["Singapore", "Nairobi"]\nlink.isl = "none"'
+    )
+
+    def standing_links(home: str) -> list[dict]:
+        links = Client(Path(home)).get("/v1/scene")["states"][0].get("links", ())
+        return [link for link in links if link.get("standing")]
+
+    try:
+        nodes = meshd("local", "up", str(path), "--json", home=tmp_path).json["nodes"]
+        until(lambda: not any(standing_links(node["home"]) for node in nodes), 10)
+    finally:
+        meshd("local", "down", home=tmp_path)
+
+
 @pytest.mark.parametrize(
     ("right", "wrong", "key"),
     [

@@ -231,11 +231,12 @@ class SceneApi:
         neighbours = self._node.neighbours
         node_at = {vertex: node for node, vertex in self._router.node_index.vertex.items()}
         reports: Counter[tuple[str, str]] = Counter()
-        for one, other, delay_ns in self._reported_standing(node_at):
-            row = link(one, other)
-            reports[row.a, row.b] += 1
-            row.standing = True
-            row.rtt_ms = round(2 * delay_ns / MILLISECOND, 1)
+        for vertex, peers in overlay.standing.items():
+            for peer, delay_ns in peers:
+                row = link(node_at[vertex], node_at[peer])
+                reports[row.a, row.b] += 1
+                row.standing = True
+                row.rtt_ms = round(2 * delay_ns / MILLISECOND, 1)
         faults = self._context.laboratory.link_faults()
         for pair, fault in faults.items():
             link(*pair).fault = fault
@@ -254,19 +255,6 @@ class SceneApi:
         for (sender, receiver), wait_ns in queue_waits_ns(self._context).items():
             link(sender, receiver).full_ms[key(sender)] = float(f"{wait_ns / MILLISECOND:.2g}")
         return list(links.values())
-
-    def _reported_standing(
-        self, node_at: dict[int, NodeId]
-    ) -> Iterator[tuple[NodeId, NodeId, int]]:
-        """Yield the ends and the delay of each reported link, unless this node has seen it close.
-
-        The other end may have had no time to withdraw its report.
-        """
-        for vertex, peers in self._router.overlay.standing.items():
-            for peer, delay_ns in peers:
-                is_own = node_at[peer] == self._context.me
-                if not is_own or self._node.neighbours.ready_link(node_at[vertex]) is not None:
-                    yield node_at[vertex], node_at[peer], delay_ns
 
     def _expected_standing(
         self, faulty: Iterable[frozenset[NodeId]]

@@ -65,6 +65,8 @@ class LinkStatePacing:
         """Replace the recorded link state of `author` and return what kind of change that is.
 
         A lost standing link counts as `CLOSED` only for the first of its two ends to report it.
+        Routes enter a node only by the links that it lists itself, so a new link counts as `OPENED`
+        if the node's previous link state has no link left that its other end does not deny.
 
         Args:
             state: The new link state, or None to forget the author's links.
@@ -79,6 +81,8 @@ class LinkStatePacing:
         came = new.peers - old.peers
         gone = old.peers - new.peers
         opened = any(peer not in self._references for peer in came)
+        if came and old is not _NO_LINKS:
+            opened = opened or all(self._denies(peer, author_tag) for peer in old.peers)
         self._references.update(came)
         for peer in sorted(gone):
             self._references[peer] -= 1
@@ -89,3 +93,7 @@ class LinkStatePacing:
         ):
             return LinkChange.CLOSED
         return LinkChange.OPENED if opened or old.down != new.down else LinkChange.ADDED
+
+    def _denies(self, node: int, peer: int) -> bool:
+        """Return whether the node with the tag `node` has a link state that lacks `peer`."""
+        return node in self._links and peer not in self._links[node].peers
