@@ -105,7 +105,7 @@ class LinkStates:
             if not event.planned:
                 self._link_ids[node] = event.link
                 self.standing[node] = StandingLink(tag_of(node), event.delay_ns, event.thin_bps)
-            elif was_standing:  # A new sky has a contact for it.
+            elif node in self.standing:  # A planned link takes over, or a new sky has a contact.
                 del self._link_ids[node], self.standing[node]
         else:
             if event.expected and was_standing:

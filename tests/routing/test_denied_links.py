@@ -63,6 +63,13 @@ def test_a_node_believes_only_itself_about_its_own_links() -> None:
     assert router.predict(A, ME, 0) is None
 
 
+def test_a_standing_link_is_withdrawn_when_a_planned_standby_takes_over() -> None:
+    router = router_with()
+    router.handle(LinkReady(LinkId(1), A, False, 5), 0)
+    published, _ = router.handle(LinkReady(LinkId(2), A, True, 5), 0)
+    assert published.body == listing()
+
+
 def test_a_denied_link_still_shows_whom_its_author_expects_to_watch_it() -> None:
     router = router_with(a=listing("b"), b=listing())
     assert (router.peers_of(A, 0), router.peers_of(B, 0)) == ([B], [])
