@@ -128,7 +128,7 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "results-evicted": (
             "The results were removed, or lost with the sink's disk.",
-            "Run the job again under a new id, and save its results sooner.",
+            "Run `meshd job retry` on a guardian, or submit the job again under a new id.",
         ),
         "result-elsewhere": (
             "The results are delivered to another node.",
