@@ -21,7 +21,7 @@ from meshd.core.trust.trust import CERTIFICATE_ROW
 from meshd.network.files.published import FILE_ROW, HOLDER_ROW
 from meshd.network.forwarding.custody import CUSTODY_ROW
 from meshd.network.letters.mailbox import MAIL_ROW
-from meshd.network.letters.outbox import LETTER_PORT
+from meshd.network.letters.outbox import LETTER_PORT, LETTER_ROW
 from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT, GUARD_ROW
 from meshd.scheduler.jobs.outputs.unsettled import PUBLICATION_ROW
@@ -42,13 +42,19 @@ from protocols.files import FILE_PORT, CopiesChecked, CopiesKept, OutputsCopied,
 from protocols.forward import Accepted
 from protocols.guard import AppendReply, AppendRows, VoteReply
 from protocols.job import CheckpointStored, OutputsPublished, ResultStored, ShardsKept
-from protocols.letter import Receipt
+from protocols.letter import LettersSettled, Receipt
 from protocols.recovery import RECOVERY_PORT, RecordPage
 from protocols.removal import JobsRemoved
 from protocols.renewal import RENEWAL_PORT, RenewalAnswer
 from protocols.resident import RESIDENT_PORT, ResidentReport, ResidentReportSeen
 from protocols.service import SERVICE_CALL_PORT, ServiceReply
-from protocols.standing import ORDER_PORT, OUTCOME_PORT, ResultsCollected, StandingReport
+from protocols.standing import (
+    ORDER_PORT,
+    OUTCOME_PORT,
+    RecalledOrder,
+    ResultsCollected,
+    StandingReport,
+)
 from protocols.types import JobId, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, Step, require
@@ -141,6 +147,7 @@ _OUTPUT_ROWS = (PUBLICATION_ROW, FILE_ROW, HOLDER_ROW)
 CONFIRMATIONS: dict[type, Confirmation] = {
     Accepted: Confirmation((CUSTODY_ROW,), is_evidence=_has_packet),
     Receipt: Confirmation((MAIL_ROW,), _is_ok, _has_letter),
+    LettersSettled: Confirmation((LETTER_ROW,)),
     AppendRows: Confirmation(_RAFT_ROWS, is_evidence=_has_proposed_state),
     AppendReply: Confirmation(_RAFT_ROWS, is_evidence=_has_acknowledged_state),
     VoteReply: Confirmation(_RAFT_ROWS, lambda vote: vote.granted and not vote.trial),
@@ -157,6 +164,7 @@ CONFIRMATIONS: dict[type, Confirmation] = {
     StandingReport: Confirmation(
         (ORDER_ROW, TASK_ROW), lambda report: report.incarnation or report.state == "stopped"
     ),
+    RecalledOrder: Confirmation((ORDER_ROW,)),
     ResultsCollected: Confirmation((COLLECTED_ROW,)),
     ResidentReport: Confirmation((COPY_ROW,), lambda report: report.goal is not None),
     ResidentReportSeen: Confirmation((PROGRAM_ROW, NODE_ROW)),

@@ -24,6 +24,7 @@ from meshd.scheduler.replication.state import RaftOutput
 from meshd.scheduler.residents import origin as resident_origin
 from meshd.scheduler.services import server
 from meshd.scheduler.standing import member
+from meshd.scheduler.standing.ended_jobs import EndedJobs
 from protocols.codecs import LinkMessage
 from protocols.files import FILE_PORT, AskDelivered, CheckCopies, ShardOutputs
 from protocols.job import AskKept
@@ -72,6 +73,7 @@ NO_CONFIRMATIONS = {
         "Letter",
         "StandingOrder",
         "StandingStop",
+        "StandingRecall",
         "ResidentOrder",
         "ServiceCall",
         "Renewal",
@@ -281,7 +283,10 @@ def test_an_invariant_finds_custody_that_is_accepted_before_its_commit(monkeypat
         (OUTCOME_PORT, lambda job, maker: StandingReport("gone@00000000", "running")),
     ],
 )
-def test_an_answer_on_which_a_peer_may_delete_data_waits_for_earlier_writes(port, question):
+def test_an_answer_on_which_a_peer_may_delete_data_waits_for_earlier_writes(
+    port, question, monkeypatch
+):
+    monkeypatch.setattr(EndedJobs, "is_removed", lambda _, job: job == "gone@00000000")
     world = publishing()
     world.run_for(5 * SECOND)
     node = world.node("a")
