@@ -138,6 +138,8 @@ def test_a_finished_job_pauses_the_page_only_while_it_is_shown(
     page: Page, local: LocalMesh
 ) -> None:
     local.complete("done")
+    listed = page.get_by_label("Jobs that this daemon accepted").get_by_role("listitem")
+    expect(listed.filter(has_text="done")).to_contain_text("completed")
     click(page, "done")
     expect(page.locator("#paused")).to_contain_text("Paused")
     assert fetch(page, "Result")[0] == "done.out"

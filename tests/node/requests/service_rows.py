@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from functools import partial
 
-from msgspec import msgpack
+from msgspec import UNSET, msgpack
 from msgspec.structs import replace
 
 from meshd.core.answers import RequestRefusal
 from meshd.core.operator_requests import StartService
 from meshd.core.requests import RequestCaller
 from meshd.core.service_calls import CallService
+from meshd.daemon.handlers.services import ServicesApi
 from meshd.node.requests.service_search import ServiceSearch
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.services.guarded.group import ServiceGroup
@@ -24,11 +25,14 @@ from tests.node.requests.job_calls import spec_of
 from tests.node.requests.request_table import done, row
 
 
-async def start(mesh, at="a", guardians=3):
+async def start(mesh, at="a", guardians=3, request_ids=UNSET):
     """Start a service that no node may run, so that no request is ever processed."""
     spec = spec_of(placement=PlacementSpec(labels=("absent",)))
-    body = StartService("x", msgpack.encode(spec), 1.0, guardians=guardians)
+    body = StartService(
+        "x", msgpack.encode(spec), 1.0, guardians=guardians, request_ids=request_ids
+    )
     keys = {"service": "x", "spec": spec, "every_s": 1.0, "guardians": guardians}
+    keys |= {"request_ids": cid_of(request_ids)} if request_ids else {}
     return await mesh.ask(at, body, "/services", keys)
 
 
@@ -41,6 +45,13 @@ async def ask(mesh, address="x", at="b", id="1", wait_s=2.0):
 @row("bad-service", "cannot have 2 guardians")
 async def service_with_two_guardians(mesh):
     return await start(mesh, guardians=2)
+
+
+@row("bad-service", "request ids need the state")
+async def service_with_request_ids_but_no_state(mesh):
+    mesh.assume(missing_blobs=())
+    mesh.patch(ServicesApi, "_read_ids", lambda *_: b"ids")
+    return await start(mesh, request_ids=b"ids")
 
 
 @row("bad-service", "not the address of a service")
