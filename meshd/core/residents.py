@@ -235,4 +235,4 @@ class ResidentAdmitted(RequestResult, frozen=True, tag="ResidentAdmitted"):
     rejected_version: int = 0
     """The number under which a node has rolled back this same version, or 0 if none has."""
     room: dict[str, int] = msgspec.field(default_factory=dict)
-    """The room for programs under each limit that a dry run counts against."""
+    """The room for programs under each limit that the order counts against."""
