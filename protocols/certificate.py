@@ -42,7 +42,7 @@ Holder: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 31)]
 """A hash of a node's id that is short enough for a full revocation list to fit into one record."""
 
 
-class Certificate(msgspec.Struct, frozen=True, array_like=True):
+class Certificate(LastFieldOptional, frozen=True):
     """The content of a node's certificate, which its operator signs.
 
     The certificate is valid from `not_before` (inclusive) until `not_after` (exclusive).
@@ -66,6 +66,12 @@ class Certificate(msgspec.Struct, frozen=True, array_like=True):
     """End of the validity period, exclusive."""
     serial: Count
     """A random number by which the certificate is revoked. Its renewals keep it."""
+    issued_at: Nanoseconds | None = None
+    """The time of issue, which orders the certificates of one node. Its renewals keep it.
+
+    It is read from the operator's clock, and never compared with mission time. A certificate
+    without one counts as the oldest.
+    """
 
 
 class SignedCertificate(msgspec.Struct, frozen=True, array_like=True):
@@ -78,6 +84,22 @@ class SignedCertificate(msgspec.Struct, frozen=True, array_like=True):
     """A `Certificate`, encoded as msgpack."""
     signature: Annotated[bytes, Meta(max_length=64)]
     """The operator's 64-byte Ed25519 signature."""
+
+
+class CertificateOffer(msgspec.Struct, frozen=True, array_like=True, tag="cert-offer"):
+    """An operator's statement that carries a new certificate to the neighbours of its node.
+
+    No packet reaches a node whose certificate is revoked or has expired. Whichever node refuses
+    its handshake therefore passes this certificate on in its `Bye`. The statement admits nobody.
+
+    On the wire, the tag is followed by a slash and the node's id, and the whole tag is the
+    statement's kind. Earlier releases therefore carry one statement for each node.
+    """
+
+    node: Node_
+    """The node to which the certificate is issued."""
+    certificate: SignedCertificate
+    """The new certificate, which the author of the statement has signed."""
 
 
 class Revocations(LastFieldOptional, frozen=True, tag="revocations"):

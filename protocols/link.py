@@ -84,9 +84,9 @@ class Bye(LastFieldOptional, frozen=True, tag="bye"):
     message: Text
     """A human-readable explanation."""
     renewal: SignedCertificate | None = None
-    """A renewal of the receiver's expired certificate, with which a new link will be accepted.
+    """A certificate that supersedes the receiver's, with which a new link will be accepted.
 
-    It is sent only with the code "certificate-expired".
+    It is sent only if the handshake is refused because of the receiver's certificate.
     """
 
 

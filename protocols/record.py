@@ -33,6 +33,7 @@ from protocols.bounds import (
     Text,
 )
 from protocols.certificate import (
+    CertificateOffer,
     CertificateRevocation,
     Revocations,
     SignedCertificate,
@@ -375,6 +376,7 @@ Body: TypeAlias = (
     | HealthReport
     | TokenRevocation
     | CertificateRevocation
+    | CertificateOffer
 )
 """The content of any gossip statement that this release understands."""
 
@@ -393,13 +395,15 @@ KINDS: dict[type, str] = {
     HealthReport: "health",
     TokenRevocation: "revoked-token",
     CertificateRevocation: "revoked-cert",
+    CertificateOffer: "cert-offer",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 
-_WITH_SUBJECT: dict[str, type] = {
-    KINDS[body]: body for body in (OutageSchedule, TokenRevocation, CertificateRevocation)
-}
-"""The types of the bodies whose wire tag also names their subject, by the tag's first part."""
+_SUBJECT_BODIES = (OutageSchedule, TokenRevocation, CertificateRevocation, CertificateOffer)
+"""The types of the bodies whose wire tag also names their subject."""
+
+_WITH_SUBJECT: dict[str, type] = {KINDS[body]: body for body in _SUBJECT_BODIES}
+"""The types in `_SUBJECT_BODIES`, by the first part of their wire tag."""
 
 
 class UnknownBody(msgspec.Struct, frozen=True, array_like=True):
@@ -421,7 +425,7 @@ def kind_of(body: Body | UnknownBody) -> str:
     if isinstance(body, UnknownBody):
         return body.kind
     kind = KINDS[type(body)]
-    if isinstance(body, OutageSchedule):
+    if isinstance(body, OutageSchedule | CertificateOffer):
         return f"{kind}/{body.node}"
     if isinstance(body, TokenRevocation):
         return f"{kind}/{body.token}"
@@ -486,7 +490,7 @@ def sign(statement: Statement, signer: Signer) -> Record:
     elif isinstance(statement.body, SuspicionReport):
         peers = [each if each.passes else (each.peer, each.epoch) for each in statement.body.peers]
         statement = msgspec.structs.replace(statement, body=(KINDS[SuspicionReport], peers))
-    elif isinstance(statement.body, OutageSchedule | TokenRevocation | CertificateRevocation):
+    elif isinstance(statement.body, _SUBJECT_BODIES):
         tagged = (kind_of(statement.body), *msgspec.structs.astuple(statement.body))
         statement = msgspec.structs.replace(statement, body=tagged)
     data = msgspec.msgpack.encode(statement)
@@ -512,7 +516,7 @@ def read(record: Record) -> Statement:
         if kind in _WITH_SUBJECT:
             return _read_with_subject(record, head)
         raise ProtocolError("bad-record", f"a record cannot be read: {error}") from None
-    if isinstance(statement.body, OutageSchedule | TokenRevocation | CertificateRevocation):
+    if isinstance(statement.body, _SUBJECT_BODIES):
         return _read_with_subject(record, read_head(record))
     return statement
 

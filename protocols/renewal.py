@@ -1,8 +1,8 @@
-"""The messages that bring a renewed certificate to its node.
+"""The messages that bring a new certificate to its node.
 
-A renewal is a certificate with the same node, operator, roles, site and serial number as an earlier
-one, and a later `not_after`. The node that holds it for the operator sends it to the port
-`node.certificate` of its node.
+A certificate supersedes another of the same node and operator if it has a later `issued_at`, or if
+it differs only in its validity period and has a later `not_after`. The node that holds it for the
+operator sends it to the port `node.certificate` of its node.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import Code, Nanoseconds
 from protocols.certificate import SignedCertificate
 
@@ -19,25 +20,27 @@ RENEWAL_PORT = "node.certificate"
 
 
 class Renewal(msgspec.Struct, frozen=True, array_like=True, tag="renewal"):
-    """A renewed certificate for the receiver. It proves itself, so any node may send it.
+    """A new certificate for the receiver. It proves itself, so any node may send it.
 
     It is retransmitted until it is confirmed, and again after a presence that shows an earlier
     certificate. The receiver accepts it from any sender if it is authentic, valid and not revoked,
-    and differs from its own only in the validity period. It stores the one that ends later before
-    it answers or uses it, and then publishes a new presence.
+    and supersedes its own. It stores it before it answers or uses it, and then publishes a new
+    presence. A daemon that accepts a certificate for another site restarts instead of answering.
     """
 
     certificate: SignedCertificate
-    """The renewed certificate."""
+    """The new certificate."""
 
 
-class RenewalAnswer(msgspec.Struct, frozen=True, array_like=True, tag="renewed"):
+class RenewalAnswer(LastFieldOptional, frozen=True, tag="renewed"):
     """The answer to a `Renewal`."""
 
     not_after: Nanoseconds
     """The end of the certificate that was offered, which identifies the renewal."""
     code: Code
     """The reason for a refusal, or "" if that certificate or a later one is on the node's disk."""
+    issued_at: Nanoseconds | None = None
+    """The offered certificate's time of issue, which tells apart those with the same end."""
 
 
 RenewalMessage: TypeAlias = Renewal | RenewalAnswer

@@ -21,7 +21,7 @@ _NAMES = """
     packet-dropped packet-lost plan record-from-future renewal-delivered request-failed
     request-refused resident-failed resident-rolled-back resident-state result-unfetched
     results-expired revoked row-set-aside service-answered service-committed
-    service-exists service-stopped services-full sky-fetch-failed sky-mismatch
+    service-exists service-stopped services-full site-changed sky-fetch-failed sky-mismatch
     sky-not-followed sky-versions-dropped sky-versions-full standing-ended
     standing-full standing-recovered standing-reset standing-result standing-result-lost
     standing-state store-writable unknown-job

@@ -1,8 +1,8 @@
-"""The `meshd operator` commands that create an operator, certify nodes and list what was issued.
+"""The `meshd operator` commands that create an operator and list what it has issued.
 
 An operator is the certificate authority of a mesh. It is stored as a folder with a private key,
 which never leaves that folder. A daemon is needed only to publish a revocation (`revoke.py`) or
-to deliver a renewal (`renew.py`). Access tokens are issued in `tokens.py`.
+to deliver a certificate (`sign.py`, `renew.py`). Access tokens are issued in `tokens.py`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
     Json,
@@ -29,8 +28,7 @@ from meshd.cli.output import (
 from meshd.client.connection import Client
 from meshd.host.adapters.address import parse_node_id, validate_address
 from meshd.host.adapters.home_folder import home_folder
-from meshd.host.adapters.output_file import write_file
-from meshd.host.adapters.terminal import print_bytes, print_json, print_line, print_status
+from meshd.host.adapters.terminal import print_json, print_line, print_status
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError
 from protocols.fixed_texts import later_record
@@ -92,15 +90,6 @@ Roles: TypeAlias = Annotated[
 Lifetime: TypeAlias = Annotated[
     str | None, typer.Option("--lifetime", help=f"Lifetime of the certificate, {LIFETIME_HELP}")
 ]
-CertificateFile: TypeAlias = Annotated[
-    str | None,
-    typer.Option(
-        "--out",
-        "-o",
-        help="File to write the certificate to, or - for stdout. Default: NODE.cert, named "
-        "after the node's id.",
-    ),
-]
 
 
 def folder_of(given: Path | None, home: Path | None = None) -> Path:
@@ -152,56 +141,6 @@ def init(
         [("operator", authority.id), ("name", authority.book.name), ("key", f"in {folder}")]
     )
     print_status(f"let a daemon trust it: meshd up --trust {shlex.quote(str(card))}")
-
-
-def sign(
-    words: Annotated[
-        list[str],
-        typer.Argument(
-            metavar="NODE",
-            help="Id or address of the node to certify, or everything that `meshd id` prints on "
-            "that node. A dash reads it from standard input.",
-        ),
-    ],
-    operator: Folder = None,
-    site: Site = "",
-    role: Roles = None,
-    lifetime: Lifetime = None,
-    at: At = None,
-    out: CertificateFile = None,
-    json: Json = False,
-) -> None:
-    """Issue a certificate for a node.
-
-    The certificate states that the node belongs to the operator and, with --site, which satellite
-    or ground station it is.
-
-    Example: meshd operator sign 12D3KooW... --site iridium-1-1 --lifetime 90d
-    """
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
-    from meshd.host.adapters.trust_files import certificate_text
-    from meshd.orbits.sky.timescale import format_time
-
-    node = node_in(words)
-    to_stdout = is_stdout(out, json=json)
-    with CertificateAuthority.locked(folder_of(operator)) as authority:
-        record, issued = authority.certify(node, site, *terms_of(authority, role, at, lifetime))
-    if to_stdout:
-        print_bytes(certificate_text(record).encode())
-        print_status(f"serial {issued.serial}, valid until {format_time(issued.not_after)}")
-        return
-    path = Path(f"{node}.cert" if out is None else out)
-    write_file(path, [certificate_text(record).encode()])
-    facts = {"node": node, "serial": issued.serial, "site": site}
-    facts["until"] = format_time(issued.not_after)
-    if json:
-        print_json({**facts, "file": str(path)})
-        return
-    print_fields([(name, value or "none") for name, value in facts.items()])
-    print_status(
-        f"on the node: meshd up --certificate {shlex.quote(str(path))}, "
-        "or copy the file to node.cert in its home"
-    )
 
 
 def terms_of(

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import base64
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
-import msgspec
 import typer
 
 from meshd.base.names import fold, not_found
+from meshd.cli.delivery import PATH, Row, Wait, await_answers, hand_over, publish_offers, signed_in
 from meshd.cli.operator import At, Folder, folder_of, validity
 from meshd.cli.output import Columns, Home, Json, print_records
 from meshd.client.connection import Client
@@ -19,19 +17,10 @@ from meshd.host.adapters.address import in_base58
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.bounds import NANOSECONDS_MAX
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.types import SECOND, Duration, Instant
+from protocols.types import Duration, Instant
 
 if TYPE_CHECKING:
     from meshd.host.adapters.certificate_authority import CertificateAuthority, IssuedCertificate
-
-PATH = "/v1/certificates"
-"""The route of the control API that lists certificates and takes renewals."""
-
-POLL_S = 0.2
-"""Interval at which the command asks the daemon whether the nodes have their renewals."""
-
-Row: TypeAlias = dict[str, Any]
-"""A `NodeCertificate` of the control API, as JSON."""
 
 Nodes: TypeAlias = Annotated[
     list[str] | None,
@@ -53,10 +42,6 @@ NewLifetime: TypeAlias = Annotated[
         help="Lifetime of the renewals from now, such as 90d; at most 3650d. Default: that of "
         "each node's last certificate.",
     ),
-]
-Wait: TypeAlias = Annotated[
-    str,
-    typer.Option("--wait", help="Time to wait for the nodes' answers. Delivery goes on after it."),
 ]
 
 _COLUMNS: Columns = {
@@ -97,7 +82,8 @@ def renew(
 
     The daemon at --home keeps each renewal until its node has it, across gaps and restarts. The
     node needs no restart. A renewal keeps the site, roles and serial number. An expired
-    certificate is renewed only if you name its node, and a revoked one never.
+    certificate is renewed only if you name its node, and a revoked one never; readmit that
+    node with `meshd operator sign`.
 
     Example: meshd operator renew iridium-1-1 --operator acme
 
@@ -117,13 +103,17 @@ def renew(
     now = parse_time(listing["now"], 0)
     begin, _ = validity(at, "1s")
     with CertificateAuthority.locked(folder_of(operator, home)) as authority:
+        authority.merge(signed_in(listing["certificates"]))
         known = _targets(authority, listing)
         targets = [_find(name, known, listing) for name in nodes or ()]
         targets = targets or _select(known, now, within_ns)
         lifetimes = {each.issued.serial: _lifetime(each, chosen_ns, begin, now) for each in targets}
         renewed = authority.renew(lifetimes, begin)
-    _hand_over(client, [msgspec.msgpack.encode(each) for each in renewed])
-    _report(_await_answers(client, {each.issued.node for each in targets}, wait_ns), json)
+        hand_over(client, renewed)
+        by_serial = dict(zip(lifetimes, renewed, strict=True))
+        late = [by_serial[each.issued.serial] for each in targets if each.ends_at <= now]
+        publish_offers(client, authority, late, listing)
+    _report(await_answers(client, {each.issued.node for each in targets}, wait_ns), json)
 
 
 def renewals(home: Home = None, json: Json = False) -> None:
@@ -143,6 +133,8 @@ def renewals(home: Home = None, json: Json = False) -> None:
 def _targets(authority: CertificateAuthority, listing: Mapping[str, Any]) -> list[_Target]:
     """Return each node of an operator, with the certificate that it shows or else its latest.
 
+    A certificate that is on its way to a node takes the place of the one that the node shows.
+
     Raises:
         MeshError: "not-trusted" if the daemon does not trust the operator.
     """
@@ -156,7 +148,14 @@ def _targets(authority: CertificateAuthority, listing: Mapping[str, Any]) -> lis
     targets = {}
     for issued in authority.book.certificates:
         row = rows.get(issued.node)
-        if row is None or (row["operator"], row["serial"]) == (authority.id, issued.serial):
+        renewal = row and row["renewal"]
+        coming = renewal.get("serial") if renewal and renewal["state"] == "waiting" else None
+        is_shown = row and (row["operator"], row["serial"]) == (authority.id, issued.serial)
+        if row and coming == issued.serial and not is_shown:
+            targets[issued.node] = _Target(
+                issued, row["name"], issued.not_after, True, issued.revoked
+            )
+        elif row is None or (is_shown and issued.node not in targets):
             targets[issued.node] = _Target(
                 issued,
                 name=row["name"] if row else issued.site or issued.node,
@@ -190,12 +189,12 @@ def _find(text: str, targets: Sequence[_Target], listing: Mapping[str, Any]) -> 
         )
     if not found and named:
         message = f"{text} shows a certificate that is not in this operator's folder"
-        raise NotFound("unknown-certificate", f"{message}; meshd operator show lists them")
+        raise NotFound("unknown-certificate", f"{message}; give it one with meshd operator sign")
     if not found:
         raise not_found("unknown-node", "node", text, sorted(each.name for each in targets))
     if found[0].is_revoked:
         message = f"the certificate of {found[0].name} is revoked, so it cannot be renewed"
-        raise MeshError("certificate-revoked", message)
+        raise MeshError("certificate-revoked", f"{message}; readmit it with meshd operator sign")
     return found[0]
 
 
@@ -243,25 +242,6 @@ def _lifetime(
         message = f"the certificate of {target.name} lasts until {format_time(target.ends_at)}"
         raise InputError("usage", f"{message}, and a renewal must end later; raise --lifetime")
     return lifetime_ns
-
-
-def _hand_over(client: Client, certificates: Sequence[bytes]) -> None:
-    from meshd.daemon.api.schema.certificates import RENEWALS_AT_ONCE_MAX
-
-    for first in range(0, len(certificates), RENEWALS_AT_ONCE_MAX):
-        batch = certificates[first : first + RENEWALS_AT_ONCE_MAX]
-        client.post(PATH, certificates=[base64.b64encode(each).decode() for each in batch])
-
-
-def _await_answers(client: Client, nodes: set[str], wait_ns: Duration) -> list[Row]:
-    """Return the rows of some nodes once none of them is waiting, or when the time is over."""
-    until_s = time.monotonic() + wait_ns / SECOND
-    while True:
-        listed = client.get(PATH)["certificates"]
-        rows = [row for row in listed if row["node"] in nodes and row["renewal"]]
-        if time.monotonic() >= until_s or all(r["renewal"]["state"] != "waiting" for r in rows):
-            return rows
-        time.sleep(POLL_S)
 
 
 def _report(rows: Sequence[Row], json: bool) -> None:

@@ -12,10 +12,11 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from meshd.base.names import some_names
-from meshd.core.trust.certificates import is_same_grant, verify_certificate
+from meshd.core.trust.certificates import is_same_grant, supersedes, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.closed_home import ClosedHome
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.delivered_certificates import with_move
 from meshd.daemon.problems import SHOWN_MAX
 from meshd.daemon.security import check_policy
 from meshd.host.adapters.clock import format_epoch
@@ -48,6 +49,7 @@ class Restarter:
 
     Attributes:
         unsaved: The flags that config.toml does not hold, which the next start must repeat.
+        configured_site: The site in the current start's settings, which a move overrides.
     """
 
     def __init__(self, flags: Mapping[str, Any]) -> None:
@@ -60,6 +62,7 @@ class Restarter:
             for name, value in os.environ.items()
             if name not in overridden and not name.startswith(INHERITED)
         }
+        self.configured_site = ""
         self._command: list[str] | None = None
         self._files: dict[str, list[int]] = {}
 
@@ -75,13 +78,13 @@ class Restarter:
             read_craft(config.craft)
             for share in map(Share.parse, config.share):
                 share.check(private_folders(context.home))
-            policy = ClosedHome(context.home, config, context.me, context.site).policy()
+            site = self.configured_site
+            configured = ClosedHome(context.home, config, context.me, site).policy()
+            policy = with_move(configured, context.home)
             if (config.site, config.epoch) == (context.config.site, context.config.epoch):
                 now = context.clock.now()
-                known = _is_in_use(policy, context)
-                check_policy(
-                    policy, context.me, context.site, context.verifier, now, any_time=known
-                )
+                known = policy is not configured or _is_in_use(policy, context)
+                check_policy(configured, context.me, site, context.verifier, now, any_time=known)
         except MeshError as error:
             error.message = f"the daemon keeps running, because it could not start: {error.message}"
             raise
@@ -114,11 +117,12 @@ class Restarter:
 
 
 def _is_in_use(policy: TrustPolicy, context: DaemonContext) -> bool:
-    """Return whether a policy has the certificate that the node uses, apart from its validity."""
+    """Return whether a policy has the node's certificate, or one that it has replaced."""
     own = context.node.trust.certificates.get(context.me)
     if own is None or policy.certificate is None:
         return False
-    return is_same_grant(own, decode_certificate(policy.certificate))
+    configured = decode_certificate(policy.certificate)
+    return is_same_grant(own, configured) or supersedes(own, configured, policy)
 
 
 def _keeps_its_clock(context: DaemonContext, config: Config) -> bool:

@@ -5,20 +5,14 @@ from __future__ import annotations
 import shlex
 from pathlib import Path
 
-import trio
-
-from meshd.core import Note
 from meshd.core.trust.certificates import invalid_reason, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.daemon.api.schema import CertificateInfo, OperatorInfo, TrustStatus
-from meshd.daemon.context import DaemonContext
-from meshd.daemon.driver import Notification
 from meshd.daemon.planner import PlanSource
 from meshd.host.adapters.address import in_base58, validate_address
 from meshd.host.adapters.clock import MissionClock
-from meshd.host.adapters.threads import run_in_thread
-from meshd.host.adapters.trust_files import CERTIFICATE, renew_certificate_file
+from meshd.host.adapters.trust_files import CERTIFICATE
 from meshd.host.config import Config
 from meshd.node.requests.job_operator import trusted_operator
 from meshd.orbits.sky.timescale import format_time
@@ -34,24 +28,6 @@ _CLOCK_OFFSET_NS = MINUTE
 def certificate_path(config: Config, home: Path) -> Path:
     """Return the path of the file with the node's own certificate, which may not exist."""
     return Path(config.certificate).expanduser() if config.certificate else home / CERTIFICATE
-
-
-async def save_renewals(context: DaemonContext) -> None:
-    """Copy each renewal from the store to the certificate file, which earlier releases read."""
-    path = certificate_path(context.config, context.home)
-    if context.me in context.node.trust.policy.adopted and not await trio.Path(path).exists():
-        return
-    with context.driver.subscribe(_is_renewal) as renewals:
-        while (sealed := context.node.trust.policy.certificate) is not None:
-            try:
-                await run_in_thread(renew_certificate_file, path, sealed)
-            except MeshError as error:
-                context.driver.report(Note("certificate-file-stale", {"message": error.message}))
-            await renewals.next()
-
-
-def _is_renewal(notification: Notification) -> bool:
-    return isinstance(notification, Note) and notification.code == "certificate-renewed"
 
 
 def check_policy(
@@ -93,7 +69,7 @@ def check_policy(
         raise MeshError(code, f"the certificate of this node {_span(certificate)}; {how}")
     if certificate.site != site:
         message = f"this node is certified as {certificate.site!r}, not as {site!r}; {how}"
-        raise MeshError("site-mismatch", message)
+        raise MeshError("site-mismatch", message if site else f"{message} --site ''")
 
 
 def check_satellite_owners(policy: TrustPolicy, plan_source: PlanSource | None) -> None:

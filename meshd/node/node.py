@@ -316,7 +316,7 @@ class Node:
         self.router = router
         self.context = context = new_context(router, cluster, config.budget)
         self.trust = Trust(me, config.trust, verifier, cluster.steady)
-        self.renewals = CertificateRenewals(context, self.trust)
+        self.renewals = CertificateRenewals(context, self.trust, config.instance is not None)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         cipher = cipher if can_decrypt(config.features) else None

@@ -467,6 +467,24 @@ class Router(ABC):
         has_lost_one = any(self._has_lost_a_peer(each, now, memory_ns) for each in island)
         return has_lost_one and self.gossip_route(node, now) is None
 
+    def nodes_behind(self, relay: NodeId, now: Instant) -> set[NodeId]:
+        """Return the members that every path over links and planned contacts reaches by a relay."""
+        seen = {self._me, relay}
+
+        def explore(start: NodeId) -> set[NodeId]:
+            found = [start]
+            for node in found:  # This is a breadth-first search, so the list grows.
+                for peer in self._future_peers(node, now):
+                    is_member = peer in self.directory.members
+                    if peer not in seen and is_member and not self.directory.is_gone(peer):
+                        seen.add(peer)
+                        found.append(peer)
+            return set(found[1:])
+
+        if relay != self._me:
+            explore(self._me)
+        return explore(relay)
+
     def _future_peers(self, node: NodeId, now: Instant) -> Iterator[NodeId]:
         """Yield the nodes with which a node has a link now, or a later contact in the plan."""
         yield from self.peers_of(node, now)

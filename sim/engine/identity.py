@@ -14,6 +14,7 @@ from typing import Literal, TypeAlias
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from msgspec.structs import replace
 
 from meshd.core.renewals import RenewalWanted
 from meshd.core.trust.certificates import renewed, seal
@@ -36,6 +37,9 @@ NO_EXPIRY: Instant = 1 << 61
 
 BACKDATE_NS = 5 * MINUTE
 """Time by which a renewal is backdated, as `meshd operator renew` does for clock skew."""
+
+REISSUE_STEP = 1 << 24
+"""Difference between the serial numbers of a node's certificates. It exceeds any host index."""
 
 
 def key_seed(seed: int, name: str) -> bytes:
@@ -125,6 +129,13 @@ class CertificateAuthorities:
         first = decode_certificate(policy.certificate)
         begin = max(0, now - BACKDATE_NS)
         return RenewalWanted(self._seal(renewed(first, begin, now + lifetime_ns - begin)))
+
+    def reissue(self, policy: TrustPolicy, now: Instant, lifetime_ns: Duration) -> RenewalWanted:
+        """Sign a new certificate for the node with this policy, with its present site and roles."""
+        plain = decode_certificate(self.renewal(policy, now, lifetime_ns).certificate)
+        issued_at = max(now, (plain.issued_at or 0) + 1)
+        serial = plain.serial + REISSUE_STEP
+        return RenewalWanted(self._seal(replace(plain, serial=serial, issued_at=issued_at)))
 
     def _seal(self, plain: Certificate) -> SignedCertificate:
         operator = NodeId(plain.operator)

@@ -16,6 +16,7 @@ from protocols.certificate import (
     DOMAIN,
     ELEMENTS,
     Certificate,
+    CertificateOffer,
     CertificateRevocation,
     Revocations,
     SignedCertificate,
@@ -186,7 +187,9 @@ class RecordAuthorization(Invariant):
         author = NodeId(statement.author)
         body = statement.body
         operators = [operator.id for operator in host.config.trust.operators]
-        if isinstance(body, Revocations | CertificateRevocation | TokenRevocation):
+        if isinstance(
+            body, Revocations | CertificateRevocation | TokenRevocation | CertificateOffer
+        ):
             return author in operators
         if isinstance(body, Presence):
             certificate = self._certificate(host, author, body.certificate)

@@ -1,4 +1,4 @@
-"""The invariant that a node's certificate is replaced only by a stored renewal, and for good."""
+"""The invariant that a node's certificate is replaced only by a later one that is stored."""
 
 from __future__ import annotations
 
@@ -28,15 +28,19 @@ class CertificateRenewals(Invariant):
         configured = decode_certificate(host.config.trust.certificate)
         before = self._used.get(host.name, configured)
         used = decode_certificate(sealed)
-        if used == before or _grant(before) != _grant(configured):
+        is_reconfigured = _grant(before) != _grant(configured) and not _is_later(before, configured)
+        if used == before or is_reconfigured:
             return
         self._used[host.name] = used
         self.reached["a node's certificate was renewed"] += 1
         is_signed = self.verifier(used.operator, DOMAIN + sealed.certificate, sealed.signature)
-        is_same = is_signed and _grant(used) == _grant(before)
-        require(is_same, "a renewal grants the same as the first certificate", host.name)
-        require(used.not_after > before.not_after, "a renewal is never undone", host.name)
-        require(_stored_end(host) >= used.not_after, "a renewal is stored before use", host.name)
+        is_own = host.node.trust.policy.is_same_operator(used.operator, before.operator)
+        is_own &= is_signed and used.node == host.id
+        require(is_own, "only a node's own operator replaces its certificate", host.name)
+        is_same = _grant(used) == _grant(before) or _is_later(used, before)
+        require(is_same, "only a later certificate grants something else", host.name)
+        require(_order(used) > _order(before), "a renewal is never undone", host.name)
+        require(_stored_order(host) >= _order(used), "a renewal is stored before use", host.name)
 
     def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
         self._used.pop(host.name, None)
@@ -47,7 +51,15 @@ def _grant(certificate: Certificate) -> tuple[object, ...]:
     return c.node, c.operator, c.roles, c.site, c.serial
 
 
-def _stored_end(host: Host) -> int:
-    """Return the end of the certificate on a host's disk, or 0 if there is none."""
+def _is_later(one: Certificate, other: Certificate) -> bool:
+    return (one.issued_at or 0) > (other.issued_at or 0)
+
+
+def _order(certificate: Certificate) -> tuple[int, int]:
+    return certificate.issued_at or 0, certificate.not_after
+
+
+def _stored_order(host: Host) -> tuple[int, int]:
+    """Return the time of issue and the end of the certificate on a host's disk, or zeros."""
     row = host.rows.get(CERTIFICATE_ROW.prefix)
-    return decode_certificate(CERTIFICATE_ROW.decode(row)).not_after if row else 0
+    return _order(decode_certificate(CERTIFICATE_ROW.decode(row))) if row else (0, 0)

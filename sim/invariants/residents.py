@@ -188,7 +188,7 @@ class ResidentRollouts(Invariant):
         for host in living.values():
             for copy in host.running.residents.member.views(host.local_time(simulator.now)):
                 copies[host.id, copy.origin, copy.name] = copy
-                self._check_copy(host, copy, simulator.name_of(copy.origin) in simulator.revoked)
+                self._check_copy(host, copy, simulator.was_revoked(simulator.name_of(copy.origin)))
         for origin in living.values():
             views = origin.running.residents.views(origin.local_time(simulator.now))
             for order in (view for view in views if view.origin == origin.id):

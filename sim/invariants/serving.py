@@ -110,8 +110,9 @@ def check_models(simulator: Simulator, models: Sequence[ModelFacts]) -> None:
         require(not is_undone, "a stopped model stays stopped", model)
         is_revoked = model.origin in simulator.revoked
         require(not (is_revoked and controllers), "a revoked node's model is cancelled", model)
+        was_revoked = simulator.was_revoked(model.origin)
         latest = latest_by_name(models)[model.name]
-        is_missing = model is latest and not (controllers or model.is_stopped or is_revoked)
+        is_missing = model is latest and not (controllers or model.is_stopped or was_revoked)
         is_orphan = is_missing and not is_excused(model.is_origin_intact)
         is_one = not is_orphan and not have_met(controllers, controllers)
         require(is_one, "a served model has one controller", model)

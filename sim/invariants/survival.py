@@ -200,7 +200,7 @@ class JobSurvival:
         if view.row.status is JobStatus.COMPLETED:
             self._check_results(view, log)
             return
-        is_revoked = self._simulator.name_of(log.node) in self._simulator.revoked
+        is_revoked = self._simulator.was_revoked(self._simulator.name_of(log.node))
         is_asked = log.is_cancel_requested or (is_revoked and view.row.code == REVOKED)
         is_restored = any(view.job in loss.stale_jobs for loss in self._simulator.disk_faults)
         may_fail = is_restored and (is_asked or self._has_failed_alone(view))

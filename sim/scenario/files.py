@@ -43,6 +43,7 @@ from sim.scenario.actions import (
     FaultAction,
     FlipBit,
     PublishSky,
+    Readmit,
     Reboot,
     RegionalAction,
     Renew,
@@ -303,7 +304,7 @@ def _check_lifetimes(scenario: Scenario) -> None:
     if scenario.node.certificate_lifetime:
         raise ScenarioError(message, "node.certificate_lifetime")
     for index, action in enumerate(scenario.timeline):
-        if isinstance(action, Renew):
+        if isinstance(action, Renew | Readmit):
             raise ScenarioError(message, f"timeline[{index}]")
 
 
@@ -450,7 +451,7 @@ def _check_own_keys(action: Action, prefix: str) -> None:
     """Check the keys that only one kind of action has. `prefix` begins each key path."""
     if isinstance(action, Disturb | Calm):
         _check_impairment(action, prefix)
-    if isinstance(action, Renew):
+    if isinstance(action, Renew | Readmit):
         _check_lifetime(action.lifetime, f"{prefix}lifetime")
     if isinstance(action, Revoke) and action.stale_after:
         _check_lifetime(action.stale_after, f"{prefix}stale_after")

@@ -46,7 +46,7 @@ All other actions involve jobs, letters, disks or Byzantine faults, or check inv
 _WORK_CALLS = frozenset(
     (
         *("submit", "job", "post", "transfer", "letter", "publish", "standing", "next_arrival"),
-        *("flip_bit", "reboot", "renew", "problems", "usage", "work", "is_right"),
+        *("flip_bit", "reboot", "renew", "readmit", "problems", "usage", "work", "is_right"),
         *("state", "states", "shard_runs", "table", "distance_km", "random_faults"),
     )
 )

@@ -68,7 +68,7 @@ def test_revoking_the_only_relay_names_the_nodes_behind_it(acme: Path, tmp_path:
             return sorted(row["name"] for row in rows if row["reachable"])
 
         until(lambda: len(reachable(near)) == 3, WITHIN_S)
-        code, _, err = operator(acme, "revoke", address, "--home", str(near))
+        code, _, err = operator(acme, "revoke", address, "--yes", "--home", str(near))
         assert code == 0 and "the only path to far led through a revoked node" in err
         assert operator(acme, "revoke", address, "--home", str(far))[0] == 0
         until(lambda: reachable(far) == ["far"], WITHIN_S)

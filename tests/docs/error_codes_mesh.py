@@ -314,6 +314,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The certificate has expired.",
             "Check the clock, or ask the operator to run `meshd operator renew`.",
         ),
+        "not-confirmed": (
+            "The revocation would cut off a node, and nobody has confirmed it.",
+            "Read the warnings, and repeat the command with `--yes`.",
+        ),
         "certificate-revoked": (
             "The operator has revoked the certificate.",
             "Contact the operator.",

@@ -105,7 +105,7 @@ def test_the_doctors_command_closes_the_mesh_in_any_order_of_visits(mesh: MixedM
     assert runs_on(mesh, "far")
     assert add_to_diary(ground, b"back", on="far") == b"old BACK"
     assert "no-certificate" in refusal(mesh, "stranger", "far")
-    assert (
-        meshd("operator", "revoke", mesh.facts["far"]["id"], home=mesh.folder / "ground").code == 0
-    )
+    revoke = ("operator", "revoke", mesh.facts["far"]["id"])
+    assert "too old to be readmitted" in meshd(*revoke, home=mesh.folder / "ground").err
+    assert meshd(*revoke, "--yes", home=mesh.folder / "ground").code == 0
     until(lambda: not any(n["name"] == "far" and n["reachable"] for n in ground.nodes()), WITHIN_S)

@@ -46,6 +46,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "share-cpu": [JOB, {"do": "share-cpu", **BRIEFLY}],
     "flip-bit": [JOB, {"do": "flip-bit", "nodes": "a", "blob": "program"}],
     "reboot": [JOB, {"do": "reboot", "by": "-40d", **BRIEFLY}],
+    "readmit": [{"do": "revoke", **B}, {"do": "readmit", "from": "a", **B}],
     "renew": [{"do": "renew", "from": "a", **B}],
     **{
         word: [{"do": fault, **B}, {"do": word, **B}, JOB]
@@ -92,7 +93,9 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
 }
 """A timeline for each action, in which it has an effect. Its entries are a second apart."""
 
-NODE_RULES = {"start": {"asleep": "b"}, "revoke": {"operators": 1}, "renew": {"operators": 1}}
+NODE_RULES = {"start": {"asleep": "b"}} | {
+    word: {"operators": 1} for word in ("revoke", "renew", "readmit")
+}
 APPLICATIONS = ("stream", "serve-model", "infer", "stop-model", "map")
 
 

@@ -74,6 +74,7 @@ ALWAYS_USED = {
     "flip-bit": "blob name",
     "reboot": "by down",
     "renew": "lifetime",
+    "readmit": "lifetime",
     "stream": "size_bytes writes rate_hz",
     "serve-model": "name on operator replicas compute stages model_bytes",
     "stop-model": "name",

@@ -8,6 +8,7 @@ import msgspec
 
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.revoked_certificates import RevokedSerial, is_covered
+from protocols.appended import shortened
 from protocols.certificate import DOMAIN, Certificate, SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.record import Signer, Verifier
@@ -34,7 +35,7 @@ Revoked = Mapping[NodeId, Collection[RevokedSerial]]
 
 def seal(certificate: Certificate, signer: Signer) -> SignedCertificate:
     """Encode a certificate and sign it with `signer`, which must hold the operator's key."""
-    data = msgspec.msgpack.encode(certificate)
+    data = msgspec.msgpack.encode(shortened(certificate))
     return SignedCertificate(data, signer(DOMAIN + data))
 
 
@@ -88,7 +89,8 @@ def renewed(certificate: Certificate, begin: Instant, lifetime_ns: Duration) -> 
     """Return the renewal of a certificate, which differs only in its validity period.
 
     It keeps the serial number, so one revocation covers a certificate and all of its renewals, even
-    those that the author of the revocation has never seen.
+    those that the author of the revocation has never seen. It also keeps the time of issue, so it
+    cannot bring back a site or role that a later certificate has taken away.
     """
     return msgspec.structs.replace(certificate, not_before=begin, not_after=begin + lifetime_ns)
 
@@ -101,3 +103,15 @@ def is_same_grant(one: Certificate, other: Certificate) -> bool:
 def renews(newer: Certificate, older: Certificate) -> bool:
     """Return whether `newer` grants the same as `older`, and expires later."""
     return newer.not_after > older.not_after and is_same_grant(newer, older)
+
+
+def supersedes(newer: Certificate, older: Certificate, policy: TrustPolicy) -> bool:
+    """Return whether a node that has the certificate `older` may replace it with `newer`.
+
+    It may if `newer` is a renewal, or if the same operator has issued it later for the same key.
+    A certificate without a time of issue counts as the oldest. The order has no cycles, so no
+    replay can undo a replacement. The caller must verify `newer` and check that it is valid.
+    """
+    if newer.node != older.node or not policy.is_same_operator(newer.operator, older.operator):
+        return False
+    return (newer.issued_at or 0) > (older.issued_at or 0) or renews(newer, older)

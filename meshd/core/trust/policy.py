@@ -62,6 +62,10 @@ class TrustPolicy:
     def trusts(self, operator: NodeId) -> bool:
         return any(known.id == operator for known in self.operators)
 
+    def is_same_operator(self, one: NodeId, other: NodeId) -> bool:
+        """Return whether two operator ids stand for the same operator."""
+        return one == other
+
     def certificate_for(
         self, node: NodeId, shown: SignedCertificate | None
     ) -> SignedCertificate | None:

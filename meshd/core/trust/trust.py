@@ -19,7 +19,7 @@ from meshd.core import (
     TrustRevoked,
 )
 from meshd.core.rows import RowKind, RowPolicy, packed
-from meshd.core.trust.certificates import invalid_reason, renews, verify_certificate
+from meshd.core.trust.certificates import invalid_reason, renews, supersedes, verify_certificate
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.revoked_certificates import (
     REVOKED_CERTIFICATES_MAX,
@@ -33,6 +33,7 @@ from meshd.orbits.sky.elements import check_elements
 from protocols.certificate import (
     ELEMENTS,
     Certificate,
+    CertificateOffer,
     CertificateRevocation,
     Revocations,
     SignedCertificate,
@@ -52,10 +53,10 @@ SIGNING_SKEW_NS = MINUTE
 """Time by which a version of the sky may be dated after its manifest, by another clock."""
 
 CERTIFICATE_ROW = RowKind("own-certificate", packed(SignedCertificate), RowPolicy.DATA)
-"""The stored row that holds the latest renewal of this node's certificate."""
+"""The stored row that holds the latest certificate that was delivered to this node."""
 
 _INVALID = {
-    "certificate-revoked": "was revoked; ask the operator for a new invitation",
+    "certificate-revoked": "was revoked; the operator can readmit it with `meshd operator sign`",
     "certificate-not-yet": "is not valid yet; check the clocks",
     "certificate-expired": "has expired; check the clocks, or ask the operator to renew it",
 }
@@ -63,10 +64,10 @@ _INVALID = {
 
 
 class RenewableExpiry(ProtocolError):
-    """A neighbour's certificate has expired, and this node holds a valid `renewal` of it."""
+    """A neighbour's certificate is refused, and this node has a valid `renewal` to replace it."""
 
-    def __init__(self, message: str, renewal: SignedCertificate) -> None:
-        super().__init__("certificate-expired", message)
+    def __init__(self, error: ProtocolError, renewal: SignedCertificate) -> None:
+        super().__init__(error.code, error.message)
         self.renewal = renewal
 
 
@@ -108,6 +109,8 @@ class Trust:
         self._steady = steady
         self.renewals: dict[NodeId, SignedCertificate] = {}
         """The renewals that this node holds for others, which it offers if it refuses them."""
+        self.offers: dict[NodeId, dict[NodeId, SignedCertificate]] = {}
+        """The certificates that gossip has brought for that purpose, by node and by author."""
         self._me = me
         self.policy = policy
         self._verifier = verifier
@@ -138,12 +141,27 @@ class Trust:
         try:
             self._remember(node, self._valid_certificate(sealed, node, now))
         except ProtocolError as error:
-            renewal = self.renewals.get(node)
-            if error.code != "certificate-expired" or renewal is None:
-                raise
-            if invalid_reason(decode_certificate(renewal), now, self._revoked):
-                raise
-            raise RenewableExpiry(error.message, renewal) from None
+            shown = self._certificate_for(node, sealed)
+            for renewal in self.replacements(node):
+                offered = decode_certificate(renewal)
+                is_valid = not invalid_reason(offered, now, self._revoked)
+                if (
+                    is_valid
+                    and shown
+                    and supersedes(offered, decode_certificate(shown), self.policy)
+                ):
+                    raise RenewableExpiry(error, renewal) from None
+            raise
+
+    def replacements(self, node: NodeId) -> list[SignedCertificate]:
+        """Return the authentic certificates that this node keeps for another, the latest first."""
+
+        def age(sealed: SignedCertificate) -> tuple[Instant, Instant]:
+            certificate = decode_certificate(sealed)
+            return -(certificate.issued_at or 0), -certificate.not_after
+
+        held = [self.renewals[node]] if node in self.renewals else []
+        return sorted([*held, *self.offers.get(node, {}).values()], key=age)
 
     def check_renewal(self, sealed: SignedCertificate, now: Instant) -> Certificate:
         """Verify a certificate for whichever node it names, and return it decoded.
@@ -260,6 +278,8 @@ class Trust:
                 return self._on_revoked(author, body, now)
             case StatementAccepted(author=author, body=TokenRevocation() as revocation):
                 self.revoked_tokens.add(author, revocation)
+            case StatementAccepted(author=author, body=CertificateOffer() as offer):
+                self.offers.setdefault(offer.node, {})[author] = offer.certificate
             case StatementAccepted(author=author, body=Presence(certificate=sealed)):
                 sealed = self._certificate_for(author, sealed)
                 if sealed is not None and author != self._me:
@@ -282,23 +302,23 @@ class Trust:
         return self._steady.surely_at(self._next_expiry)
 
     def use_certificate(self, sealed: SignedCertificate) -> None:
-        """Present a verified renewal of this node's certificate from here on."""
+        """Present a verified certificate that supersedes this node's own from here on."""
         self.policy = replace(self.policy, certificate=sealed)
         self._remember(self._me, decode_certificate(sealed))
 
     def _restore(self, configured: Certificate, rows: tuple[tuple[str, bytes], ...]) -> None:
-        """Use the stored renewal, unless the configured certificate is later or a different one."""
+        """Use the stored certificate if it supersedes the configured one, and has its site."""
         self._remember(self._me, configured)
         for _, sealed in CERTIFICATE_ROW.read(rows):
             with suppress(ProtocolError):  # Its operator may not be trusted in this run.
                 stored = verify_certificate(sealed, self._me, self.policy, self._verifier)
-                if renews(stored, configured):
+                if supersedes(stored, configured, self.policy) and stored.site == configured.site:
                     self.use_certificate(sealed)
 
     def _on_listed(self, node: NodeId, certificate: Certificate) -> None:
-        """Remember a certificate from the roster, unless it has been renewed since the launch."""
+        """Remember a certificate from the roster, unless it has been replaced since the launch."""
         known = self._certificates.get(node)
-        if known is None or not renews(known, certificate):
+        if known is None or not supersedes(known, certificate, self.policy):
             self._remember(node, certificate)
 
     def _remember(self, node: NodeId, certificate: Certificate) -> None:
@@ -389,6 +409,10 @@ class Trust:
             self.check_schedule(author, body, now)
         elif isinstance(body, Revocations | CertificateRevocation | TokenRevocation):
             self._check_revocation(author, body)
+        elif isinstance(body, CertificateOffer):
+            offered = verify_certificate(body.certificate, body.node, self.policy, self._verifier)
+            if offered.operator != author:
+                raise ProtocolError("not-trusted", f"{author} offers a certificate of another")
         elif self.policy.open or (
             isinstance(statement, CarriedStatement) and self.policy.trusts(author)
         ):

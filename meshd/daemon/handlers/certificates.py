@@ -6,6 +6,7 @@ import msgspec
 
 from meshd.core import RenewalWanted
 from meshd.core.started_services import ListStartedServices, StartedServices
+from meshd.core.trust.certificates import supersedes
 from meshd.daemon.api.schema.certificates import (
     CertificateList,
     DependentServices,
@@ -17,7 +18,7 @@ from meshd.daemon.api.schema.certificates import (
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.address import parse_node_id
 from meshd.orbits.sky.timescale import format_time
-from protocols.certificate import SignedCertificate
+from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import MALFORMED, InputError
 from protocols.types import NodeId
 
@@ -32,7 +33,8 @@ class CertificatesApi:
 
     def list_certificates(self) -> CertificateList:
         """List the certificates of the known nodes, and the state of each renewal."""
-        rows = map(self._row, sorted({*self._trust.certificates, *self._renewals.held}))
+        nodes = {*self._trust.certificates, *self._renewals.held, *self._trust.offers}
+        rows = map(self._row, sorted(nodes))
         return CertificateList(
             now=format_time(self._context.clock.now()),
             operators=[operator.id for operator in self._trust.policy.operators],
@@ -47,11 +49,15 @@ class CertificatesApi:
         Raises:
             InputError: "bad-node-id" unless `node` is a node's id. The node need not be known.
         """
-        found = await self._context.ask(ListStartedServices(parse_node_id(node)), StartedServices)
-        return DependentServices(list(found.services), list(found.warnings))
+        context = self._context
+        target = parse_node_id(node)
+        found = await context.ask(ListStartedServices(target), StartedServices)
+        behind = context.node.router.nodes_behind(target, context.clock.now())
+        cut_off = sorted(map(context.names.name_of, behind))
+        return DependentServices(list(found.services), list(found.warnings), cut_off)
 
     async def renew(self, request: RenewalRequest) -> CertificateList:
-        """Store renewed certificates, which the daemon then delivers to their nodes.
+        """Store new certificates, which the daemon then delivers to their nodes.
 
         Raises:
             MeshError: "renewals-full", or the code with which any node would refuse
@@ -81,16 +87,25 @@ class CertificatesApi:
     def _row(self, node: NodeId) -> NodeCertificate:
         held = self._renewals.held.get(node)
         shown = self._trust.certificates.get(node)
-        certificate = shown or self._renewals.held[node].certificate
+        signed = self._trust.replacements(node)
+        certificate = shown or decode_certificate(signed[0])
+        directory = self._context.node.cluster.directory
+        member = directory.members.get(node)
+        if member is not None and member.presence.certificate is not None:
+            signed.append(member.presence.certificate)
         ends_at = shown.not_after if shown else None
         name = self._context.names.name_of(node)
+        name = directory.former_names.get(node, name) if name == node else name
         renewal = None
         if held is not None:
             state, code = self._renewals.state(node)
-            renewal = RenewalInfo(state, code, format_time(held.certificate.not_after))
+            new = held.certificate
+            renewal = RenewalInfo(state, code, format_time(new.not_after), new.serial)
             name = held.row.name if name == node else name
-            if state == "renewed":  # The node's answer can overtake its presence.
-                ends_at = max(ends_at or 0, held.certificate.not_after)
+            is_later = shown is None or supersedes(new, shown, self._trust.policy)
+            if state == "renewed" and is_later:  # The node's answer can overtake its presence.
+                certificate = new
+                ends_at = new.not_after
         return NodeCertificate(
             node=node,
             name=certificate.site or name if name == node else name,
@@ -100,4 +115,6 @@ class CertificatesApi:
             revoked=self._trust.has_revoked(certificate),
             renewable=True,
             renewal=renewal,
+            site=certificate.site,
+            signed=[msgspec.msgpack.encode(each) for each in dict.fromkeys(signed)],
         )

@@ -19,7 +19,12 @@ from meshd.host.adapters.address import validate_address
 from meshd.network.gossip.gossip import FUTURE_MAX_NS
 from meshd.orbits.sky.timescale import format_time
 from protocols.bounds import RECORDS_MAX
-from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
+from protocols.certificate import (
+    CertificateOffer,
+    CertificateRevocation,
+    Revocations,
+    TokenRevocation,
+)
 from protocols.errors import InputError, MeshError
 from protocols.fixed_texts import describe_later_record
 from protocols.outage import OutageSchedule
@@ -33,6 +38,7 @@ _LOADABLE = (
     Revocations,
     CertificateRevocation,
     TokenRevocation,
+    CertificateOffer,
     Orbit,
     SkyManifest,
     OutageSchedule,
@@ -76,12 +82,13 @@ class RecordsApi:
         return RecordsAnswer(taken=count)
 
     def _require_latest(self, entries: list[StatementEntry]) -> None:
-        """Raise "stale-record" if gossip would discard a change of the sky or of the outages."""
+        """Raise "stale-record" if gossip would discard a change of sky, outage or certificate."""
         statements = self._node.gossip.tables().statements
+        ordered = (Orbit, SkyManifest, OutageSchedule, CertificateOffer)
         later = [
             known.statement.sequence
             for entry in entries
-            if isinstance(entry.statement.body, Orbit | SkyManifest | OutageSchedule)
+            if isinstance(entry.statement.body, ordered)
             and (known := statements.get(entry.tag))
             and known.statement.sequence >= entry.statement.sequence
             and known.record != entry.record
@@ -122,7 +129,7 @@ class RecordsApi:
         except msgspec.DecodeError as error:
             raise InputError("bad-record", f"a record cannot be read: {error}") from None
         if not isinstance(entry.statement.body, _LOADABLE):
-            message = "only revocations, changes of the sky and outage schedules can be loaded"
+            message = "only revocations, offers, changes of the sky and outages can be loaded"
             raise InputError("bad-record", message)
         verify(entry.record, entry.statement, self._context.verifier)
         now = self._context.clock.now()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import fcntl
 import secrets
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,7 +14,8 @@ import msgspec
 from meshd.base.intake.documents import (
     format_toml,
 )
-from meshd.core.trust.certificates import seal
+from meshd.core.trust.certificates import seal, verify_certificate
+from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.core.trust.revoked_certificates import (
     NOTHING_KNOWN,
     KnownRevocations,
@@ -22,10 +23,17 @@ from meshd.core.trust.revoked_certificates import (
 )
 from meshd.core.trust.revoked_tokens import revocation_statement
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
-from meshd.host.adapters.identity import Identity, load, load_or_create
+from meshd.host.adapters.clock import MissionClock
+from meshd.host.adapters.identity import Identity, SignatureCache, load, load_or_create
 from protocols.bounds import NANOSECONDS_MAX
-from protocols.certificate import ELEMENTS, Certificate, CertificateRevocation, SignedCertificate
-from protocols.errors import InputError, MeshError, NotFound
+from protocols.certificate import (
+    ELEMENTS,
+    Certificate,
+    CertificateRevocation,
+    SignedCertificate,
+    decode_certificate,
+)
+from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.record import Body, Record, Statement, sign
 from protocols.types import Duration, Instant, NodeId
 
@@ -70,11 +78,19 @@ class IssuedCertificate(msgspec.Struct, frozen=True):
     not_before: Instant
     not_after: Instant
     revoked: bool = False
+    issued_at: Instant | None = None
 
     @property
     def revocation(self) -> CertificateRevocation:
         """The body of the statement that would revoke this certificate."""
         return CertificateRevocation(self.node, self.serial)
+
+    def content(self, operator: NodeId) -> Certificate:
+        """Return the certificate that this record describes, before it is signed."""
+        validity = (self.not_before, self.not_after)
+        return Certificate(
+            self.node, operator, self.roles, self.site, *validity, self.serial, self.issued_at
+        )
 
 
 class IssuedCertificates(msgspec.Struct, frozen=True):
@@ -151,7 +167,10 @@ class CertificateAuthority:
                 the certificate record cannot be read.
         """
         if not (folder / KEY).exists():
-            message = f"{folder} holds no operator; create one with meshd operator init"
+            message = (
+                f"{folder} holds no operator; give your mesh's with --operator, or restore it from "
+                "a backup. Only a new mesh needs meshd operator init"
+            )
             raise NotFound("no-operator", message)
         identity = load(folder / KEY)
         try:
@@ -191,7 +210,10 @@ class CertificateAuthority:
 
         They are valid for `lifetime_ns` from `begin`, and are recorded on disk before they are
         signed. Serial numbers are random, so that two copies of the folder do not issue the same.
+        The time of issue is later than all recorded ones, even if the clock has been set back.
         """
+        times = (issued.issued_at or 0 for issued in self.book.certificates)
+        issued_at = max(MissionClock().now(), max(times, default=0) + 1)
         taken = {issued.serial for issued in self.book.certificates}
         end = begin + lifetime_ns
         new = []
@@ -200,10 +222,33 @@ class CertificateAuthority:
             while (serial := secrets.choice(SERIALS)) in taken:
                 pass
             taken.add(serial)
-            new.append(IssuedCertificate(serial, node, site, roles, begin, end))
+            new.append(IssuedCertificate(serial, node, site, roles, begin, end, False, issued_at))
         self._keep(msgspec.structs.replace(self.book, certificates=(*self.book.certificates, *new)))
-        plain = (Certificate(n.node, self.id, roles, n.site, begin, end, n.serial) for n in new)
-        return list(zip((seal(each, self._identity.sign) for each in plain), new, strict=True))
+        return [(seal(each.content(self.id), self._identity.sign), each) for each in new]
+
+    def merge(self, shown: Iterable[SignedCertificate]) -> None:
+        """Record the certificates that another copy of this folder has signed.
+
+        Any other is ignored, because a daemon could otherwise have its own claims renewed.
+        """
+        book = {issued.serial: issued for issued in self.book.certificates}
+        policy = TrustPolicy((Operator(self.id),))
+        verifier = SignatureCache().verify
+        for sealed in shown:
+            with suppress(ProtocolError):
+                new = decode_certificate(sealed)
+                old = book.get(new.serial)
+                # Release 0.11.0 drops the time of issue when it rewrites the record.
+                if old and (old.node != new.node or old.issued_at or not new.issued_at):
+                    continue
+                verify_certificate(sealed, new.node, policy, verifier)
+                record = old or IssuedCertificate(
+                    new.serial, new.node, new.site, new.roles, new.not_before, new.not_after
+                )
+                book[new.serial] = msgspec.structs.replace(record, issued_at=new.issued_at)
+        certificates = tuple(sorted(book.values(), key=lambda each: each.issued_at or 0))
+        if certificates != self.book.certificates:
+            self._keep(msgspec.structs.replace(self.book, certificates=certificates))
 
     def renew(self, serials: Mapping[int, Duration], begin: Instant) -> list[SignedCertificate]:
         """Sign renewals, which keep the serial number, node, site and roles of their certificates.
@@ -224,10 +269,10 @@ class CertificateAuthority:
             if old.revoked:
                 message = f"certificate {serial} of {old.node} is revoked, so it cannot be renewed"
                 raise MeshError("certificate-revoked", message)
-            end = begin + lifetime_ns
-            renewals.append(Certificate(old.node, self.id, old.roles, old.site, begin, end, serial))
-            if end > old.not_after:
-                book[serial] = msgspec.structs.replace(old, not_before=begin, not_after=end)
+            new = msgspec.structs.replace(old, not_before=begin, not_after=begin + lifetime_ns)
+            renewals.append(new.content(self.id))
+            if new.not_after > old.not_after:
+                book[serial] = new
         self._keep(msgspec.structs.replace(self.book, certificates=tuple(book.values())))
         return [seal(each, self._identity.sign) for each in renewals]
 
@@ -248,7 +293,7 @@ class CertificateAuthority:
             NotFound: "unknown-certificate" if no certificate matches.
             InputError: "ambiguous-node" if several nodes have the serial number.
         """
-        matching = self._matching(which, shown)
+        matching = self.matching(which, shown)
         certificates = tuple(
             msgspec.structs.replace(each, revoked=each.revoked or each.revocation in matching)
             for each in self.book.certificates
@@ -259,9 +304,10 @@ class CertificateAuthority:
         records = tuple(sign(each, self._identity.sign) for each in statements)
         return SignedRevocations(matching, records)
 
-    def _matching(
+    def matching(
         self, which: str, shown: Iterable[CertificateRevocation]
     ) -> tuple[CertificateRevocation, ...]:
+        """Return the certificates that `revoke` would add, with its arguments and errors."""
         candidates = dict.fromkeys([*(each.revocation for each in self.book.certificates), *shown])
         matching = tuple(each for each in candidates if which in (str(each.serial), each.node))
         if not matching:

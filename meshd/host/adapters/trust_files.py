@@ -18,7 +18,7 @@ from meshd.base.intake.documents import (
     parse_toml,
 )
 from meshd.base.intake.key_faults import KeyFault, KeyPath
-from meshd.core.trust.certificates import renews
+from meshd.core.trust.certificates import supersedes
 from meshd.core.trust.policy import OPERATORS_MAX, Operator, TrustPolicy
 from meshd.host.adapters.address import parse_node_id
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
@@ -26,6 +26,9 @@ from meshd.host.adapters.user_files import read_user_settings
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import InputError, MeshError, ProtocolError
 from protocols.types import NodeId
+
+MOVED = "moved.cert"
+"""The name of the file in a home that holds a delivered certificate for another site."""
 
 CERTIFICATE = "node.cert"
 """The name of the node's certificate file in its home folder, unless the settings give another."""
@@ -183,13 +186,15 @@ def _parse_certificate(text: str, source: str) -> SignedCertificate:
     return sealed
 
 
-def renew_certificate_file(path: Path, sealed: SignedCertificate) -> None:
-    """Replace the certificate in a file if `sealed` renews it, and otherwise leave the file alone.
+def renew_certificate_file(path: Path, sealed: SignedCertificate, policy: TrustPolicy) -> None:
+    """Replace the certificate in a file if `sealed` supersedes it, and otherwise leave it alone.
 
     Raises:
         MeshError: "unwritable-file" if the file is read-only, or an error of `read_certificate`.
     """
-    if not renews(decode_certificate(sealed), decode_certificate(read_certificate(path))):
+    if not supersedes(
+        decode_certificate(sealed), decode_certificate(read_certificate(path)), policy
+    ):
         return
     try:
         target = path.resolve()

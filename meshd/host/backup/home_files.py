@@ -12,7 +12,7 @@ from fnmatch import fnmatchcase
 from meshd.host.adapters.home_folder import PROGRAM_DATA, RESIDENT_DATA
 from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.adapters.lost_store import RESTORE_MARKER, STORE, USED_MARKER
-from meshd.host.adapters.trust_files import ALLOWED, OWN_OPERATOR
+from meshd.host.adapters.trust_files import ALLOWED, MOVED, OWN_OPERATOR
 
 KEY = "identity.key"
 """Name of the file with the node's secret key."""
@@ -37,7 +37,7 @@ STREAMS = "streams.log"
 
 STATE_FILES = (
     *(KEY, "config.toml", "node.cert", "operator-????????.toml", "sandboxed", "users.json"),
-    *(OWN_OPERATOR, ALLOWED),
+    *(OWN_OPERATOR, ALLOWED, MOVED),
     *("models.json", "model-terms.json", TOMBSTONES, "endpoint.json"),
     *(STREAMS, "exposed.json", "forwards.json", "watches.json", "listening", "interfaces.json"),
     *("passes.json", "elements.json", "sky-site.json", "sky-rules", "sky-rules-?"),

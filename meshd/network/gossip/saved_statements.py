@@ -24,7 +24,12 @@ from meshd.core.roster import StatementEntry, decode_entry
 from meshd.core.rows import RowKind, RowPolicy
 from meshd.core.trust.revoked_certificates import RevokedSerial, entries_of, list_of
 from meshd.core.trust.revoked_tokens import RevokedTokens
-from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
+from protocols.certificate import (
+    CertificateOffer,
+    CertificateRevocation,
+    Revocations,
+    TokenRevocation,
+)
 from protocols.outage import OutageSchedule
 from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport, kind_of
 from protocols.sky import SkyManifest
@@ -165,7 +170,7 @@ class SavedStatements:
                 return [_row(entry), *self._keep_entries(entry.statement.author, body)]
             case CertificateRevocation() | TokenRevocation():
                 return [_row(entry)]
-            case Orbit() | OutageSchedule() | SkyManifest():
+            case Orbit() | OutageSchedule() | SkyManifest() | CertificateOffer():
                 return [_row(entry)]
             case SuspicionReport() | LinkState() if entry.statement.author == self._me:
                 return [_row(entry)]
@@ -193,7 +198,7 @@ class SavedStatements:
         body = entry.statement.body
         if isinstance(body, SuspicionReport | LinkState):
             return entry.statement.author == self._me
-        return isinstance(body, Orbit | OutageSchedule | SkyManifest)
+        return isinstance(body, Orbit | OutageSchedule | SkyManifest | CertificateOffer)
 
     def _drop_oldest(self) -> list[Effect]:
         if len(self._neighbours) <= NEIGHBOURS_MAX:

@@ -1,9 +1,12 @@
-"""Delivers renewed certificates to their nodes, and accepts the renewals of this node's own.
+"""Delivers new certificates to their nodes, and accepts those that supersede this node's own.
+
+Any such certificate is called a renewal here, whether it extends the old one, readmits a revoked
+node, or changes a site or role.
 
 A renewal is soft state. The node to which the operator hands it keeps it on disk until it expires,
 and retransmits it whenever its target does not show it. A target that loses its disk therefore gets
-it again. A target whose certificate has expired has no links, so it gets its renewal in the `Bye`
-with which this node refuses its handshake.
+it again. A target whose certificate is revoked or has expired has no links, so it gets its renewal
+in the `Bye` with which a neighbour refuses its handshake (see `CertificateOffer`).
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.rows import RowKind, RowPolicy
-from meshd.core.trust.certificates import is_same_grant, renews
+from meshd.core.trust.certificates import is_same_grant, renews, supersedes
 from meshd.core.trust.trust import CERTIFICATE_ROW, Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
@@ -89,15 +92,21 @@ RENEWAL_ROW = RowKind("renewal/", read_renewal_row, RowPolicy.REPEATED)
 class CertificateRenewals:
     """The state machine for both ends of a renewal.
 
+    Args:
+        can_move: Whether the node's driver restarts it at another site after "site-changed".
+
     Attributes:
         held: The renewals that this node holds, by their nodes. Callers must not modify them.
+        move: The accepted certificate for another site, which only the next start can use.
     """
 
-    def __init__(self, context: NodeContext, trust: Trust) -> None:
+    def __init__(self, context: NodeContext, trust: Trust, can_move: bool = False) -> None:
         me = self._me = context.me
         self._cluster = context.cluster
         router = self._router = context.router
         self._trust = trust
+        self._can_move = can_move
+        self.move: SignedCertificate | None = None
         self._courier = Courier(
             me,
             PacketLabel.CERTIFICATE_RENEWALS,
@@ -134,6 +143,10 @@ class CertificateRenewals:
         node = certificate.node
         if code := self._obstacle(certificate):
             raise MeshError(code, f"{node} would not accept this certificate: {code}")
+        held = self.held.get(node)
+        is_outdated = held and (held.certificate.issued_at or 0) > (certificate.issued_at or 0)
+        if is_outdated and self.state(node)[0] == "waiting":
+            raise MeshError("certificate-mismatch", f"a later certificate is on its way to {node}")
         if node not in self.held and len(self.held) - len(self._expired(now)) >= RENEWALS_MAX:
             message = f"this daemon holds {RENEWALS_MAX} renewals; renew the others at another one"
             raise MeshError("renewals-full", message)
@@ -172,6 +185,8 @@ class CertificateRenewals:
         held = self.held.get(node)
         if held is None or held.certificate.not_after != message.not_after:
             return []
+        if message.issued_at not in (None, held.certificate.issued_at):  # 0.11.0 sends none.
+            return []
         held.code = message.code
         return [] if message.code else self._set_delivered(held, now, is_delivered=True)
 
@@ -205,9 +220,11 @@ class CertificateRenewals:
         shown = self._trust.certificates.get(node)
         if self._trust.has_revoked(certificate):
             return "certificate-revoked"
-        if shown is not None and not is_same_grant(certificate, shown):
-            return "certificate-mismatch"
-        return ""
+        return "" if shown is None or self._fits(certificate, shown) else "certificate-mismatch"
+
+    def _fits(self, offered: Certificate, own: Certificate) -> bool:
+        """Return whether a node with the certificate `own` installs an offer, or has no need to."""
+        return is_same_grant(offered, own) or supersedes(offered, own, self._trust.policy)
 
     def _on_presence(self, node: NodeId, presence: Presence, now: Instant) -> list[Effect]:
         if presence.certificate is None:
@@ -274,9 +291,13 @@ class CertificateRenewals:
         Raises:
             ProtocolError: "bad-certificate" if the certificate cannot be decoded.
         """
-        answer = RenewalAnswer(decode_certificate(sealed).not_after, "")
+        offered = decode_certificate(sealed)
+        answer = RenewalAnswer(offered.not_after, "", offered.issued_at)
         try:
-            effects = self._store(self._later_of(sealed, now), now)
+            later = self._later_of(sealed, now)
+            if self._is_for_another_site(later):
+                return self._move(later)
+            effects = self._store(later, now)
         except ProtocolError as error:
             effects = [refusal(source, error)]
             answer = replace(answer, code=error.code)
@@ -286,26 +307,45 @@ class CertificateRenewals:
         """Store a renewal that came with a `Bye`, whose sender need not be a member of the mesh."""
         try:
             later = self._later_of(sealed, now)
+            if self._is_for_another_site(later):
+                return self._move(later)
         except ProtocolError:
             return []  # The refusal of the link has been noted already.
         is_known = later in (self._uncommitted, self._trust.policy.certificate)
         return [] if is_known else self._store(later, now)
 
     def _later_of(self, sealed: SignedCertificate, now: Instant) -> SignedCertificate:
-        """Return an offered certificate or this node's own, whichever expires later.
+        """Return an offered certificate or this node's own, whichever supersedes the other.
 
         Raises:
-            ProtocolError: The offer is not valid, or grants something else than the node's own.
+            ProtocolError: The offer is not valid, or is another one that does not supersede it.
         """
         offered = self._trust.check_renewal(sealed, now)
-        own = self._uncommitted or self._trust.policy.certificate
-        if own is None or not is_same_grant(offered, decode_certificate(own)):
-            message = f"certificate {offered.serial} of {offered.node} does not renew this node's"
+        own = self.move or self._uncommitted or self._trust.policy.certificate
+        if own is None or not self._fits(offered, decode_certificate(own)):
+            message = f"certificate {offered.serial} of {offered.node} does not replace this node's"
             raise ProtocolError("certificate-mismatch", message)
-        return sealed if renews(offered, decode_certificate(own)) else own
+        return sealed if supersedes(offered, decode_certificate(own), self._trust.policy) else own
+
+    def _is_for_another_site(self, sealed: SignedCertificate) -> bool:
+        return decode_certificate(sealed).site != self._trust.certificates[self._me].site
+
+    def _move(self, sealed: SignedCertificate) -> list[Effect]:
+        """Ask the driver to restart this node at the site of a certificate.
+
+        Raises:
+            ProtocolError: "site-mismatch" if the node could not run there, and would be cut off.
+        """
+        site = decode_certificate(sealed).site
+        can_move = self._can_move and self._me not in self._trust.policy.adopted
+        if not can_move or self._cluster.geometry.site_of(site) is None:
+            raise ProtocolError("site-mismatch", f"this node cannot move to the site {site!r}")
+        self.move = sealed
+        return [Note("site-changed", {"node": self._me, "site": site})]
 
     def _store(self, sealed: SignedCertificate, now: Instant) -> list[Effect]:
         """Write this node's certificate. A packet that follows the write waits for its commit."""
+        self.move = None
         effects: list[Effect] = [Persist(CERTIFICATE_ROW.prefix, msgpack.encode(sealed))]
         if sealed != self._trust.policy.certificate:
             self._uncommitted = sealed

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from meshd.core import BootstrapAddressChanged, RecordsLoaded
+from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.revoked_certificates import (
     NOTHING_KNOWN,
     KnownRevocations,
@@ -16,13 +18,19 @@ from meshd.core.trust.revoked_certificates import (
 )
 from meshd.orbits.sky import parse_duration
 from protocols.bounds import REVOKED_MAX
-from protocols.certificate import CertificateRevocation, Revocations, decode_certificate
-from protocols.record import Record, Statement, sign
+from protocols.certificate import (
+    CertificateOffer,
+    CertificateRevocation,
+    Revocations,
+    SignedCertificate,
+    decode_certificate,
+)
+from protocols.record import Record, Signer, Statement, sign
 from protocols.types import HOUR, NodeId
 from sim.drivers.operator_requests import post_requests
 from sim.engine.host import Host
 from sim.engine.identity import signer_of
-from sim.scenario.actions import Bootstrap, Drain, Renew, Revoke, Undrain
+from sim.scenario.actions import Bootstrap, Drain, Readmit, Renew, Revoke, Undrain
 from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import as_names
 from sim.world import World
@@ -35,20 +43,23 @@ SPARE = CertificateRevocation(NodeId("spare"), 1 << 39)
 
 
 class MeshOperator:
-    """Performs the timeline actions `bootstrap`, `drain`, `undrain`, `renew` and `revoke`."""
+    """Performs the timeline actions of an operator, such as `drain`, `renew` and `revoke`."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._drained: set[str] = set()
         self._revoked: dict[NodeId, list[CertificateRevocation]] = {}
         """The certificates that each certificate authority has revoked, by its id."""
+        self._reissued: dict[str, list[SignedCertificate]] = {}
+        """The certificates that `readmit` has issued, in order, by the name of their host."""
         self._sequence = 0
-        """The sequence number of the latest revocation list."""
+        """The sequence number of the latest revocation list or offer."""
         self.table: dict[type, Callable[[Any], None]] = {
             Bootstrap: self._bootstrap,
             Drain: self._drain,
             Undrain: self._undrain,
             Renew: self._renew,
+            Readmit: self._readmit,
             Revoke: self._revoke,
         }
         """The handler of each action type that the operator can perform."""
@@ -80,8 +91,34 @@ class MeshOperator:
         for host in map(world.host, as_names(action.nodes)):
             if host.config.trust.certificate is None:
                 raise ScenarioError("only certified nodes can be renewed: set node.operators")
-            renewal = world.authorities.renewal(host.config.trust, world.now, lifetime_ns)
+            renewal = world.authorities.renewal(self._latest(host), world.now, lifetime_ns)
             world.inject(world.host(action.source), renewal)
+
+    def _readmit(self, action: Readmit) -> None:
+        world = self._world
+        lifetime_ns = parse_duration(action.lifetime)
+        for host in map(world.host, as_names(action.nodes)):
+            if host.config.trust.certificate is None:
+                raise ScenarioError("only certified nodes can be readmitted: set node.operators")
+            wanted = world.authorities.reissue(self._latest(host), world.now, lifetime_ns)
+            self._reissued.setdefault(host.name, []).append(wanted.certificate)
+            if host.name in world.revoked:
+                world.revoked.remove(host.name)
+                world.readmitted.add(host.name)
+            authority = decode_certificate(wanted.certificate).operator
+            offer = CertificateOffer(host.id, wanted.certificate)
+            self._sequence += 1
+            statement = Statement(authority, self._sequence, world.now, REVOCATIONS_TTL_NS, offer)
+            world.inject(world.host(action.source), wanted)
+            record = sign(statement, self._key(authority))
+            world.inject(world.host(action.source), RecordsLoaded((record,)))
+
+    def _latest(self, host: Host) -> TrustPolicy:
+        """Return a host's trust policy with the latest certificate that was issued for it."""
+        reissued = self._reissued.get(host.name)
+        return (
+            replace(host.config.trust, certificate=reissued[-1]) if reissued else host.config.trust
+        )
 
     def _revoke(self, action: Revoke) -> None:
         world = self._world
@@ -91,8 +128,12 @@ class MeshOperator:
             certificate = decode_certificate(host.config.trust.certificate)
             if host.name not in world.revoked:
                 world.revoked.add(host.name)
-                revocation = CertificateRevocation(certificate.node, certificate.serial)
-                self._revoked.setdefault(certificate.operator, []).append(revocation)
+                for each in (
+                    certificate,
+                    *map(decode_certificate, self._reissued.get(host.name, ())),
+                ):
+                    revocation = CertificateRevocation(each.node, each.serial)
+                    self._revoked.setdefault(each.operator, []).append(revocation)
             if action.stale_after:
                 delay_ns = parse_duration(action.stale_after)
                 world.call_after(delay_ns, self._publish_stale, certificate.operator)
@@ -125,10 +166,13 @@ class MeshOperator:
         self._sequence = max(self._sequence, known.sequence) + 1
         body = merged_list(own, known)
         listed = Statement(authority, self._sequence, world.now, REVOCATIONS_TTL_NS, body)
-        name = f"operator-{world.authorities.ids.index(authority)}"
-        key = signer_of(world.options.signatures, world.seed, name, authority)
         statements = [*certificate_statements(authority, own, known), listed]
-        return tuple(sign(each, key) for each in statements)
+        return tuple(sign(each, self._key(authority)) for each in statements)
+
+    def _key(self, authority: NodeId) -> Signer:
+        world = self._world
+        name = f"operator-{world.authorities.ids.index(authority)}"
+        return signer_of(world.options.signatures, world.seed, name, authority)
 
 
 def merged_list(own: list[CertificateRevocation], known: KnownRevocations) -> Revocations:

@@ -368,6 +368,16 @@ class ExperimentMesh(MeshObserver):
         """
         await self._do_to("renew", nodes, {"source": source, **keys})
 
+    async def readmit(self, /, source: str, *nodes: str, **keys: Any) -> None:
+        """Give nodes new certificates over the mesh, as `meshd operator sign` does.
+
+        Args:
+            source: Name of the node at which the operator loads the new certificates.
+            nodes: Names or patterns of the nodes, which may have been revoked.
+            keys: Other keys of the action `readmit`, such as `lifetime`.
+        """
+        await self._do_to("readmit", nodes, {"source": source, **keys})
+
     async def send(
         self,
         source: str,

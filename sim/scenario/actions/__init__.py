@@ -60,6 +60,7 @@ from sim.scenario.actions.operations import (
     Bootstrap,
     Drain,
     PublishSky,
+    Readmit,
     Renew,
     Revoke,
     Start,
@@ -127,6 +128,7 @@ __all__ = [
     "Post",
     "Publish",
     "PublishSky",
+    "Readmit",
     "Reboot",
     "Recover",
     "RegionalAction",
@@ -195,6 +197,7 @@ Action: TypeAlias = (
     | Destroy
     | Wipe
     | Renew
+    | Readmit
     | Revoke
     | Drain
     | Undrain

@@ -79,8 +79,23 @@ class Renew(NodeAction, frozen=True, kw_only=True, tag="renew"):
     """Time from the action until the new certificates end."""
 
 
+class Readmit(NodeAction, frozen=True, kw_only=True, tag="readmit"):
+    """An action with which operators give the selected nodes new certificates, even revoked ones.
+
+    The certificates are loaded at the node `from`, as by `meshd operator sign`, and travel over the
+    mesh. A revoked node gets its own from the first neighbour that refuses it.
+
+    The scenario needs `node.operators`.
+    """
+
+    source: str = msgspec.field(name="from")
+    """The node at which the new certificates are loaded."""
+    lifetime: str = "365d"
+    """Time from the action until the new certificates end."""
+
+
 class Revoke(NodeAction, frozen=True, kw_only=True, tag="revoke"):
-    """An action with which operators revoke the certificates of the selected nodes for good.
+    """An action with which operators revoke the certificates of the selected nodes.
 
     The revocation is loaded at the first other node that is running, and spreads by gossip.
 

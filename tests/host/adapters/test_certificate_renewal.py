@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from meshd.core.trust.policy import TrustPolicy
 from meshd.host.adapters import certificate_authority
 from meshd.host.adapters.certificate_authority import CertificateAuthority
 from meshd.host.adapters.trust_files import (
@@ -36,7 +37,9 @@ def test_a_renewal_keeps_the_serial_and_ends_with_its_revocation(
     acme: CertificateAuthority,
 ) -> None:
     (sealed,) = acme.renew({1: 9 * HOUR}, HOUR)
-    expected = Certificate(NODE, acme.id, ("elements",), "ONE-1", HOUR, 10 * HOUR, 1)
+    issued_at = acme.book.certificates[0].issued_at
+    assert issued_at
+    expected = Certificate(NODE, acme.id, ("elements",), "ONE-1", HOUR, 10 * HOUR, 1, issued_at)
     assert decode_certificate(sealed) == expected
     acme.renew({1: HOUR}, HOUR)
     again = CertificateAuthority.open(acme.folder)
@@ -53,9 +56,9 @@ def test_only_the_file_of_the_renewed_certificate_is_replaced(
     link = tmp_path / "link.cert"
     link.symlink_to(file)
     (sealed,) = acme.renew({1: 9 * HOUR}, 0)
-    renew_certificate_file(link, sealed)
+    renew_certificate_file(link, sealed, TrustPolicy())
     assert link.is_symlink() and read_certificate(file) == sealed
     other, _ = acme.certify(NODE, "ONE-1", ("elements",), 0, 2 * HOUR)
     file.write_text(certificate_text(other))
-    renew_certificate_file(file, sealed)
+    renew_certificate_file(file, sealed, TrustPolicy())
     assert read_certificate(file) == other

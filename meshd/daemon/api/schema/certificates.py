@@ -12,7 +12,7 @@ RENEWALS_AT_ONCE_MAX = 64
 
 
 class RenewalRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """Renewed certificates that the daemon is to deliver to their nodes."""
+    """New or renewed certificates that the daemon is to deliver to their nodes."""
 
     certificates: Annotated[list[bytes], Meta(max_length=RENEWALS_AT_ONCE_MAX)]
     """The certificates, each a `SignedCertificate` in MessagePack, encoded as base64."""
@@ -27,6 +27,8 @@ class RenewalInfo(msgspec.Struct):
     """The error code of a refusal; empty in the other states."""
     not_after: str
     """End of the renewed certificate's validity period."""
+    serial: int = 0
+    """Serial number of the new certificate."""
 
 
 class NodeCertificate(msgspec.Struct):
@@ -48,6 +50,13 @@ class NodeCertificate(msgspec.Struct):
     """Always true, since a renewal is offered to every node."""
     renewal: RenewalInfo | None
     """The renewal that this daemon holds for the node; null if it holds none."""
+    site: str = ""
+    """The site in the certificate; empty if it has none."""
+    signed: list[bytes] = []
+    """The certificate that a member shows, and the new ones that the daemon keeps for the node.
+
+    Each is a `SignedCertificate` in MessagePack, encoded as base64.
+    """
 
 
 class OperatorRevocations(msgspec.Struct):
@@ -83,3 +92,5 @@ class DependentServices(msgspec.Struct):
     """The identity `NAME@TAG` of each service with guardians, and the name of each other one."""
     warnings: list[str]
     """The reasons why the list may be incomplete."""
+    cut_off: list[str] = []
+    """The names of the nodes whose every path from this daemon leads through the node."""
