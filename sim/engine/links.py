@@ -24,7 +24,7 @@ from protocols.errors import ProtocolError
 from protocols.forward import Accepted, Packet
 from protocols.frame import LENGTH_BYTES
 from protocols.priority import Priority
-from protocols.types import HOUR, SECOND, Duration, Instant, LinkId, PacketId
+from protocols.types import HOUR, SECOND, Duration, Instant, LinkId, NodeId, PacketId
 from sim.engine.frame_tally import FrameKind, kind_of
 from sim.engine.host import EventBacklog, Host
 from sim.engine.medium import (
@@ -72,6 +72,8 @@ class LinkLayer:
         self._heartbeat_ns = heartbeat_ns
         self.all_links: list[Link] = []
         """Every link that has ever been up, in the order in which the handshakes completed."""
+        self.replacements: dict[NodeId, Host] = {}
+        """The host that now answers at the address of each node that has been replaced."""
         self.tally = medium.tally
         if not heartbeat_ns:
             self.tally.omit("heartbeat")
@@ -97,7 +99,7 @@ class LinkLayer:
         later.
         """
         simulator = self._simulator
-        other = simulator.host_of(effect.node)
+        other = self.replacements.get(effect.node) or simulator.host_of(effect.node)
         now = simulator.now
         channel = (
             None if other is None else self._medium.channel_between(host.index, other.index, now)
@@ -122,6 +124,11 @@ class LinkLayer:
             return
         if (other.node is None and not other.is_dormant) or not self._passes(dial):
             self._fail(host, dial.effect, max(dial.timeout, simulator.now))
+            return
+        if other.id != dial.effect.node:
+            why = "a different node answered at that address"
+            failed = LinkFailed(dial.effect.node, "id-mismatch", why, (other.id, other.address))
+            simulator.post(host, failed, simulator.now + channel.light_time(simulator.now))
             return
         link = Link(
             LinkId(len(self.all_links) + 1), (host.index, other.index), channel, simulator.now

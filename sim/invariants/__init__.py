@@ -52,7 +52,7 @@ from sim.invariants.jobs import (
     LeaseSafety,
     StageInputs,
 )
-from sim.invariants.joining import BootstrapDials, IdleSlots
+from sim.invariants.joining import BootstrapDials, IdleSlots, PinnedLinks
 from sim.invariants.keeping import DataKeeping
 from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
@@ -135,6 +135,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     MakingWay,
     IdleSlots,
     BootstrapDials,
+    PinnedLinks,
     EnergyConservation,
     ResourceBounds,
 )

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from math import inf
 
-from meshd.core import BootstrapAddressChanged, OpenLink, Started
+from msgspec import UNSET
+
+from meshd.core import BootstrapAddressChanged, LinkFailed, OpenLink, Started
 from meshd.network.forwarding import bootstrap
 from meshd.network.forwarding.standing_links import ADDRESSES_MAX
 from meshd.node.node import Node
@@ -234,6 +236,23 @@ class BootstrapDials(Invariant):
         self._addresses.pop(host.id, None)
         self._wanted.pop(host.id, None)
         self._joined.pop(host.id, None)
+
+
+class PinnedLinks(Invariant):
+    """Checks that a link from `meshd connect` is never tried with another node at its address."""
+
+    triggers = (LinkFailed,)
+
+    def after_event(self, host: Host, step: Step) -> None:
+        event = step.event
+        if type(event) is not LinkFailed or event.answered_by is UNSET:
+            return
+        other, address = event.answered_by
+        neighbours = host.running.neighbours
+        is_dialled = OpenLink(other, (address,)) in step.effects
+        is_followed = is_dialled and not neighbours.keeps_standing_link(other)
+        is_pinned = neighbours.keeps_standing_link(event.node)
+        require(not (is_pinned and is_followed), "a user's link keeps its key", host.name, other)
 
 
 def _uses_planned_link(node: Node) -> bool:

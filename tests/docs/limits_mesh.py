@@ -239,6 +239,10 @@ LINKS = (
         "added addresses of one bootstrap node; a further one replaces the oldest",
         "meshd.network.forwarding:SEED_ADDRESSES_MAX",
     ),
+    Limit(
+        "nodes being dialled because they answered at another node's address",
+        "meshd.network.forwarding:REPLACEMENTS_MAX",
+    ),
     Limit("unanswered requests of users at one node", "meshd.node:OPEN_REQUESTS_MAX"),
     Limit(
         "received frames queued for processing, before backpressure pauses the links",

@@ -7,9 +7,15 @@ stable, it closes the bootstrap links.
 A node with a constellation has joined once it has had a planned link. From then on it dials only
 if a contact with another daemon is open and brings no link, for longer than a pass may be late. It
 closes any bootstrap link when a predicted gap begins (`planned_gaps.py`).
+
+A seed is an address and an operator, not a key. If another node answers at the address of a seed, a
+former neighbour or a planned peer, that replacement is dialled too. The handshake checks its
+certificate as on any link, and nothing about it is stored before that.
 """
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 from msgspec import UNSET
 
@@ -18,8 +24,10 @@ from meshd.core import (
     BootstrapAddressChanged,
     Effect,
     Event,
+    LinkFailed,
     LinkLost,
     LinkReady,
+    Note,
     StandingLinkRequested,
     Started,
     TimerFired,
@@ -62,6 +70,16 @@ RECORD_GAP_NS = MINUTE
 GAP_MAX_NS = 24 * HOUR
 """Time without any link after which a node joins anew, because all others have forgotten it."""
 
+REPLACEMENTS_MAX = 8
+"""Maximum number of nodes that are being dialled because they answered at another's address."""
+
+
+class _Replacement(NamedTuple):
+    """A node that has answered at another's address, and the time by which it must have linked."""
+
+    node: NodeId
+    until: Instant
+
 
 class Bootstrap:
     """State machine that requests standing links to bootstrap nodes while this node has no link."""
@@ -79,6 +97,8 @@ class Bootstrap:
         """Last known addresses of each node that was a neighbour before the restart."""
         self._requested: dict[NodeId, None] = {}
         """Nodes to which bootstrap has requested a standing link that it must release later."""
+        self._replacements: dict[NodeId, _Replacement] = {}
+        """The replacements that have not linked yet, by the node at whose address they answered."""
         self._turns: dict[NodeId, int] = {}
         """Number of times that each candidate has been chosen, which rotates its addresses."""
         self._planned_links: dict[NodeId, None] = {}
@@ -109,7 +129,9 @@ class Bootstrap:
             case BootstrapAddressChanged():
                 return self._configure(event, now)
             case LinkReady():
-                return self._on_link_ready(event, now)
+                return self._on_link_ready(event, now) + self._accept_replacement(event.node, now)
+            case LinkFailed(node=node, answered_by=answer):
+                return [] if answer is UNSET else self._try_replacement(node, *answer, now)
             case LinkLost(node=node):
                 return self._on_link_lost(node, now)
             case _:
@@ -117,7 +139,8 @@ class Bootstrap:
                 return self._wake(now)
 
     def next_deadline(self) -> Instant | None:
-        times = (self._release_at, self._review_at)
+        times = [self._release_at, self._review_at]
+        times += [each.until for each in self._replacements.values()]
         return min((at for at in times if at is not None), default=None)
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...]) -> list[Effect]:
@@ -215,6 +238,45 @@ class Bootstrap:
         latest = now + (PLAN_REVIEW_NS if self._requested else idle_ns)
         return min(latest, self._router.planned_peers(now).until or latest)
 
+    # --- replacements -----------------------------------------------------------------------------
+
+    def _try_replacement(
+        self, old: NodeId, new: NodeId, address: str, now: Instant
+    ) -> list[Effect]:
+        """Request a link to the node `new`, which has answered at an address of `old`."""
+        neighbours = self._neighbours
+        if neighbours.keeps_standing_link(old):  # `meshd connect` pins the key.
+            return []
+        if old in self._requested:
+            is_removed = new in neighbours.removed and not (self._gaps.site or old in self._seeds)
+            is_wanted = self._alone_since is not None and not is_removed
+        else:  # The plan itself says when to link to a known node.
+            is_planned = self._router.contact(old, now) is not None
+            is_wanted = is_planned and new not in self._cluster.directory.members
+        is_busy = old in self._replacements or len(self._replacements) >= REPLACEMENTS_MAX
+        if not is_wanted or is_busy or new == neighbours.me or neighbours.wants_standing_link(new):
+            return []
+        self._replacements[old] = _Replacement(new, now + ANSWER_NS)
+        self._requested[new] = None
+        return [StandingLinkRequested(new, address, keep=False)]
+
+    def _accept_replacement(self, node: NodeId, now: Instant) -> list[Effect]:
+        """Stop dialling the nodes that a new neighbour replaces. Its link is a bootstrap link."""
+        effects: list[Effect] = []
+        for old in [old for old, each in self._replacements.items() if each.node == node]:
+            del self._replacements[old]
+            effects.append(Note("node-replaced", {"node": old, "by": node}))
+            if self._neighbours.ready_link(old) is None:
+                effects += self._release([old])
+            if self._gaps.site:
+                self._review_at = now + SEARCH_AFTER_NS
+        return effects
+
+    def _expire_replacements(self, now: Instant) -> list[Effect]:
+        """Stop dialling the replacements that have not linked in time, such as strangers."""
+        late = [old for old, each in self._replacements.items() if each.until <= now]
+        return self._release([self._replacements.pop(old).node for old in late])
+
     # --- searching --------------------------------------------------------------------------------
 
     def _begin_search(self, now: Instant) -> None:
@@ -225,7 +287,7 @@ class Bootstrap:
             self._review_at = self._dial_at
 
     def _wake(self, now: Instant) -> list[Effect]:
-        effects: list[Effect] = []
+        effects = self._expire_replacements(now)
         if self._release_at is not None and self._release_at <= now:
             self._release_at = None
             effects += self._join(self._peers_in_contact(now), now)
@@ -276,7 +338,8 @@ class Bootstrap:
         first = self._next_index % max(1, len(nodes))
         chosen = (nodes[first:] + nodes[:first])[:DIALLED_AT_ONCE]
         self._next_index += DIALLED_AT_ONCE
-        effects = self._release([node for node in self._requested if node not in chosen])
+        kept = {*chosen, *(each.node for each in self._replacements.values())}
+        effects = self._release([node for node in self._requested if node not in kept])
         for node in chosen:
             effects += self._request(node, addresses[node])
         return effects

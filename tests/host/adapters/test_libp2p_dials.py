@@ -37,6 +37,9 @@ async def test_another_node_at_the_address() -> None:
         for address in (b.addresses[0], transport):
             failed = await failure(a, c.node, address)
             assert (failed.node, failed.code) == (c.node, "id-mismatch")
+        assert failed.answered_by == (b.node, b.addresses[0])
+        own = a.addresses[0].rpartition("/p2p/")[0]
+        assert (await failure(a, c.node, own, transport)).answered_by == (b.node, b.addresses[0])
         await join(a, b)
         await until(lambda: len(b.links._host.get_network().connections) == 1)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import trio
@@ -21,7 +22,7 @@ from libp2p.transport.exceptions import (
 )
 from multiaddr import Multiaddr
 
-from meshd.host.adapters.address import host_and_port, multiaddr_of, split_address
+from meshd.host.adapters.address import host_and_port, multiaddr_of, parse_node_id, split_address
 from meshd.host.adapters.interfaces import family_of, host_of_socket
 from meshd.host.adapters.libp2p.stream import StreamLost
 from meshd.host.adapters.libp2p.yamux_stream import YamuxStream
@@ -151,6 +152,19 @@ async def dial(
         raise MeshError(code, f"{address}: {reason}") from error
     stream.set_protocol(TProtocol(protocol))
     return connection, stream
+
+
+def answering_node(error: MeshError) -> NodeId | None:
+    """Return the node that answered in place of the dialled one, given the error from `dial`.
+
+    py-libp2p names that node only at the end of a message. The id is a mere hint, since a dial of
+    that node authenticates it anew.
+    """
+    for cause in _causes(error):
+        if isinstance(cause, PeerIDMismatchesPubkey):
+            with suppress(MeshError):  # A libp2p peer may have a kind of key that no node has.
+                return parse_node_id(str(cause).rpartition("=")[2])
+    return None
 
 
 _ABANDON_S = 5.0

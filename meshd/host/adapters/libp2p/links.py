@@ -16,10 +16,11 @@ import trio
 from libp2p.abc import IHost, INetStream, ITransport
 from libp2p.custom_types import TProtocol
 from libp2p.host import ping
+from msgspec import UNSET
 from multiaddr import Multiaddr
 
 from meshd.core import Event, FrameReceived, LinkDown, LinkFailed, LinkUp
-from meshd.host.adapters.address import multiaddr_of
+from meshd.host.adapters.address import multiaddr_of, split_address
 from meshd.host.adapters.identity import Identity
 from meshd.host.adapters.libp2p.client_requests import ClientRequests
 from meshd.host.adapters.libp2p.connection_limits import (
@@ -27,7 +28,14 @@ from meshd.host.adapters.libp2p.connection_limits import (
     ConnectionUses,
     connections,
 )
-from meshd.host.adapters.libp2p.dial import Connection, Libp2pStream, dial, hang_up, resolve
+from meshd.host.adapters.libp2p.dial import (
+    Connection,
+    Libp2pStream,
+    answering_node,
+    dial,
+    hang_up,
+    resolve,
+)
 from meshd.host.adapters.libp2p.host import (
     CLOSING_S,
     BoundedTcp,
@@ -395,17 +403,25 @@ class Libp2pLinks:
             self._post(LinkFailed(node, "too-many-dials", f"{self._dials} dials are under way"))
             return
         self._dials += 1
+        others: dict[NodeId, str] = {}
         try:
-            entry = await self._dial(node, addresses)
+            entry = await self._dial(node, addresses, others)
         except MeshError as error:
-            self._post(LinkFailed(node, error.code, error.message))
+            others.pop(self.identity.node_id, None)  # A peer's loopback address may lead here.
+            answered_by = next(iter(others.items()), None)
+            self._post(LinkFailed(node, error.code, error.message, answered_by or UNSET))
             return
         finally:
             self._dials -= 1
         await self._run_link(entry)
 
-    async def _dial(self, node: NodeId, addresses: tuple[str, ...]) -> _Link:
+    async def _dial(
+        self, node: NodeId, addresses: tuple[str, ...], others: dict[NodeId, str]
+    ) -> _Link:
         """Try a node's addresses in order, and return the first link that opens.
+
+        Args:
+            others: Receives the address of each other node that answers.
 
         Raises:
             MeshError: All addresses failed. The error is that of the first, preferred address.
@@ -419,7 +435,7 @@ class Libp2pLinks:
             if not self._has_room(node):
                 raise full
             try:
-                connection, raw = await self._connect(node, address)
+                connection, raw = await self._connect(node, address, others)
             except MeshError as error:
                 failures.append(error)
                 if error.code == "dial-refused" and self._emulate is not None:
@@ -433,7 +449,9 @@ class Libp2pLinks:
             return self._add_link(node, connection, raw, dialled=True, address=address)
         raise next(iter(failures), MeshError("bad-address", f"no address of {node} is known"))
 
-    async def _connect(self, node: NodeId, address: str) -> tuple[Connection, INetStream]:
+    async def _connect(
+        self, node: NodeId, address: str, others: dict[NodeId, str]
+    ) -> tuple[Connection, INetStream]:
         """Resolve an address, and dial each resulting IP address until one succeeds."""
         assert self._host is not None
         limits = self.limits
@@ -450,6 +468,8 @@ class Libp2pLinks:
                         negotiate_s=limits.negotiate_s,
                     )
             except MeshError as error:
+                if other := answering_node(error):
+                    others.setdefault(other, f"{split_address(address)[1]}/p2p/{other}")
                 failures.append(MeshError(error.code, error.message.replace(resolved, address)))
         raise failures[0]
 
