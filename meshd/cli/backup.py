@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from meshd.base.names import some_names
+from meshd.cli.operator import folder_of
 from meshd.cli.output import FAILED, Home, Json, format_bytes, format_count
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import DAEMON_VARIABLE, Client
@@ -54,9 +55,10 @@ def backup(
     """Back up a daemon's home, also while the daemon runs.
 
     The backup has the node's secret key, settings, letters, jobs, files and results, all as of one
-    instant, and the folders of its resident programs. Only you can read it. If a blob or a row of
-    the database is damaged, or a file cannot be copied or keeps changing, the exit code is 1, and
-    the backup is written only if it replaces no earlier one.
+    instant, the folders of its resident programs, and the key of your personal operator if that has
+    certified the node. Only you can read it. If a blob or a row of the database is damaged, or a
+    file cannot be copied or keeps changing, the exit code is 1, and the backup is written only if
+    it replaces no earlier one.
 
     Example: meshd backup /mnt/backups/alice-monday
     """
@@ -67,11 +69,12 @@ def backup(
     source = Client(home).home
     folder = folder.expanduser().absolute()
     with _copying() as on_progress:
-        checked = back_up(source, folder, on_progress, force=force)
+        checked = back_up(source, folder, on_progress, force=force, operator=folder_of(None, home))
     if json:
         print_json({**_summary(folder, checked), "home": str(source)})
     else:
         print_line(f"backed up {source} to {folder}: {_contents(checked.manifest)}")
+        print_status(*_describe_operator(checked))
     _warn_of_gaps(checked)
     if checked.damaged_rows:
         print_status(f"to give those rows up, {DISCARD_ADVICE}")
@@ -101,8 +104,9 @@ def restore(
 
     The home changes only if no file of the backup is altered, and it may have a new path. The
     command lists the letters that may be read again, and the jobs that had not finished. It keeps
-    the revocations that the home knows, and warns if it cannot. Without --home, a backup of a node
-    of the local mesh goes back to that node.
+    the revocations that the home knows, and warns if it cannot. It brings back the operator in the
+    backup, but never replaces an operator's key. Without --home, a backup of a node of the local
+    mesh goes back to that node.
 
     Example: meshd restore /mnt/backups/alice-monday --home /tmp/alice
     """
@@ -172,6 +176,7 @@ def _verify(folder: Path, json: bool) -> None:
     else:
         verdict = "is intact" if checked.is_intact else "is damaged, but the rest can be restored"
         print_line(f"{folder} {verdict}: {_contents(checked.manifest)}")
+        print_status(*_describe_operator(checked))
     _warn_of_gaps(checked)
     if not checked.is_intact:
         raise typer.Exit(FAILED)
@@ -207,7 +212,19 @@ def _summary(folder: Path, checked: CheckedBackup) -> dict[str, Any]:
         "resident_folders": checked.folders.included,
         "resident_folders_left_out": checked.folders.left_out,
         "changed": checked.folders.changed,
+        "operator": checked.operator,
+        "has_operator_key": checked.has_operator_key,
     }
+
+
+def _describe_operator(checked: CheckedBackup) -> Iterator[str]:
+    if checked.has_operator_key:
+        yield "it has the operator's key, with which anyone can certify nodes, so keep it safe"
+    elif checked.operator:
+        yield (
+            f"it lacks the key of the node's operator, {checked.operator}, without which no node "
+            "can be invited or revoked; back up the operator's folder where it is kept"
+        )
 
 
 def _contents(manifest: BackupManifest) -> str:
@@ -247,12 +264,15 @@ def _print_restored(folder: Path, home: Path, restored: RestoredHome, json: bool
             "replaced": replaced,
             "kept": restored.kept,
             "revocations_kept": not restored.revocation_doubt,
+            "operator_folder": str(restored.operator) if restored.operator else None,
         }
         print_json({**_summary(folder, restored.backup), **facts, **work})
     else:
         print_line(f"restored {home}: {_contents(manifest)}", *_describe_open_work(work))
         if restored.kept:
             print_status(f"the home keeps its own copy of {some_names(restored.kept)}")
+        if restored.operator:
+            print_status(f"the key of the node's operator is in {restored.operator}")
         if restored.replaced:
             print_status(f"the replaced files stay in {restored.replaced} until you delete them")
         print_status(f"start it: meshd up --home {shlex.quote(str(home))}")

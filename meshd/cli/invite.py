@@ -38,6 +38,7 @@ from protocols.types import SECOND
 
 if TYPE_CHECKING:
     from meshd.core.trust.invitations import JoinToken
+    from meshd.core.trust.policy import TrustPolicy
 
 Lifetime = Annotated[
     str, typer.Option("--lifetime", help="Lifetime of the token, such as 1h; at most 7d.")
@@ -121,7 +122,7 @@ def _create_token(
     if not policy.trusts(operator):
         raise InputError("bad-trust", f"{folder / CARD} does not name its operator, {operator}")
     status = client.get("/v1/status")
-    _check_daemon(status, operator, folder / CARD)
+    _check_daemon(status, operator, policy, folder / CARD)
     if policy.allow or status["trust"]["allow"]:
         print_warning("nodes with an `allow` list refuse the new node until you add its id there")
     if not valid[0] <= parse_time(status["mission_time"]) < sum(valid):
@@ -133,7 +134,7 @@ def _create_token(
     )
 
 
-def _check_daemon(status: dict[str, Any], operator: str, card: Path) -> None:
+def _check_daemon(status: dict[str, Any], operator: str, policy: TrustPolicy, card: Path) -> None:
     """Refuse a daemon that would not link with a node that this operator has certified."""
     trust = status["trust"]
     own = trust["certificate"]
@@ -141,16 +142,17 @@ def _check_daemon(status: dict[str, Any], operator: str, card: Path) -> None:
     if trust["open"] and own is None:
         message = f"{status['name']} has no operator yet; meshd doctor says how to give it one"
         raise MeshError("no-certificate", message)
-    if own is None or own["operator"] != operator:
-        path = shlex.quote(f"{status['home']}/node.cert")
-        how = f"meshd operator sign {status['id']} --out {path}"
+    if own is None or not policy.trusts(own["operator"]):
+        # Never advise a new certificate here: the nodes of the daemon's mesh would refuse it.
         message = (
-            f"the new node would refuse {status['name']}, which this operator has not certified"
+            f"the new node would refuse {status['name']}, which the operator in {card.parent} has "
+            "not certified; give the folder of its own operator with --operator. If that is lost, "
+            "restore it from a backup, because the nodes of this mesh accept no other"
         )
-        advice = f"run `{how}`, `meshd config set trust {quoted}` and `meshd restart`"
-        raise MeshError("no-certificate", f"{message}; {advice}")
-    if not trust["open"] and operator not in (each["id"] for each in trust["operators"]):
-        message = f"{status['name']} does not trust this operator; start it with --trust {quoted}"
+        raise MeshError("no-certificate", message)
+    keys = {key for each in trust["operators"] for key in (each["id"], *each.get("keys", ()))}
+    if not trust["open"] and operator not in keys:
+        message = f"{status['name']} does not trust this operator; add {quoted} to its `trust`"
         raise MeshError("not-trusted", message)
 
 

@@ -33,11 +33,11 @@ from meshd.cli.sandbox_report import warn_of_sandbox
 from meshd.client.connection import Client
 from meshd.client.daemon_exit import await_exit
 from meshd.host.adapters.address import split_address
-from meshd.host.adapters.disk_space import check_space
 from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.lost_store import STORE, check_is_home, set_store_aside
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from meshd.host.config import JOIN_VARIABLE, LISTS, Config, load_config, read_settings
+from meshd.host.moved_home import follow_move, record_path
 from protocols.errors import InputError, MeshError
 
 WAIT_VARIABLE = "MESHD_WAIT_FOR_CLOCK"
@@ -47,7 +47,8 @@ WAIT_VARIABLE = "MESHD_WAIT_FOR_CLOCK"
 UP_DETAILS = """\
 Settings given as flags are saved for the next start (see `meshd config show`), except for
 --record, --epoch, --speed, --upsets and --access. With --join, the mesh's operator, the node's
-certificate and a bootstrap address are saved, but the token is not.
+certificate and a bootstrap address are saved, but the token is not. A start script may keep its
+--join, because a node that has joined starts without using the token again.
 
 Example: meshd up --name alice --detach"""
 """The help text of `meshd up` after its first line."""
@@ -158,6 +159,13 @@ JoinFlag = Annotated[
         "from standard input, which hides it from other users of this machine.",
     ),
 ]
+LeaveFlag = Annotated[
+    bool,
+    typer.Option(
+        "--leave-mesh",
+        help="Let --join take this node out of its present mesh, whose nodes then refuse it.",
+    ),
+]
 WaitFlag = Annotated[
     bool,
     typer.Option(
@@ -228,6 +236,7 @@ def _option(key: str, hint: Any, help: str) -> Any:
 def up(
     *,
     join: JoinFlag = None,
+    leave_mesh: LeaveFlag = False,
     wait_for_clock: WaitFlag = False,
     new_store: NewStoreFlag = False,
     restored: RestoredFlag = False,
@@ -243,6 +252,10 @@ def up(
     if new_store and (restored or discard_damaged_rows):
         other = "--restored" if restored else "--discard-damaged-rows"
         raise InputError("usage", f"--new-store discards the store that {other} keeps; give one")
+    if leave_mesh and join is None:
+        raise InputError("usage", "--leave-mesh needs --join, with a token of the other mesh")
+    if moved := follow_move(home_folder(home)):
+        print_status(f"the home has moved, so these settings now follow it: {', '.join(moved)}")
     if discard_damaged_rows:
         from meshd.cli.backup import discard_rows
 
@@ -259,17 +272,18 @@ def up(
         "--detach": detach,
         "--json": json,
     }
-    _join(home, join, flags, [switch for switch in given if given[switch]])
+    _join(home, join, flags, [switch for switch in given if given[switch]], leave_mesh)
 
 
-def _join(home: Path | None, token: str, flags: dict[str, Any], switches: list[str]) -> None:
+def _join(
+    home: Path | None, token: str, flags: dict[str, Any], switches: list[str], may_leave: bool
+) -> None:
     """Redeem a join token, and then start the daemon with the other options."""
     from meshd.cli.join import join_and_start  # imports trio
 
     folder = home_folder(home)
     _check_new_addresses(flags["listen"] or (), folder)
-    check_space(folder)
-    join_and_start(folder, token, flags, switches)
+    join_and_start(folder, token, flags, switches, may_leave=may_leave)
 
 
 def _start(
@@ -284,11 +298,7 @@ def _start(
 
     folder = home_folder(home)
     config = load_config(folder, flags)
-    if config.access and config.satellite:
-        print_warning("--access adds nothing on a satellite: give it to the ground node")
-    _check_new_addresses(flags["listen"] or (), folder)
-    check_shares(folder, config.share, are_new=bool(flags["share"]))
-    warn_of_sandbox(folder, config)
+    _check_settings(folder, config, flags)
     make_room_to_start(folder)  # Do this before forking: a daemon cannot log to a full disk.
     if new_store:
         from meshd.cli.backup import warn_of_lost_revocations
@@ -299,6 +309,7 @@ def _start(
 
     def started(facts: Mapping[str, Any]) -> None:
         remember(folder, config, flags)
+        record_path(folder)
         for line in remembered:
             print_status(line)
         _print_started(facts, json, home)
@@ -313,12 +324,26 @@ def _start(
 
     def started_here(facts: Mapping[str, Any]) -> None:
         restarter.unsaved = remember(folder, config, flags, warn=not detach)
+        record_path(folder)
         for line in () if detach else remembered:
             print_status(line)
         _print_started(facts, json and not detach, home)
 
     run_daemon(folder, config, started_here, print_status, wait_for_clock, restarter)
     restarter.finish()
+
+
+def _check_settings(home: Path, config: Config, flags: Mapping[str, Any]) -> None:
+    """Refuse the settings that cannot work on this machine, and warn of doubtful ones."""
+    if config.access and config.satellite:
+        print_warning("--access adds nothing on a satellite: give it to the ground node")
+    _check_new_addresses(flags["listen"] or (), home)
+    check_shares(home, config.share, are_new=bool(flags["share"]))
+    warn_of_sandbox(home, config)
+    if config.trust or flags["certificate"]:
+        from meshd.cli.lost_nodes import warn_of_lost_nodes  # imports cryptography
+
+        warn_of_lost_nodes(home, config)
 
 
 def _renew_store(home: Path) -> None:

@@ -54,7 +54,7 @@ def check_policy(
     """
     if policy.open:
         return
-    how = f"ask an operator to run: meshd operator sign {me}" + (
+    how = f"ask the operator of this mesh to run: meshd operator sign {me}" + (
         f" --site {shlex.quote(site)}" if site else ""
     )
     if abs(now - MissionClock().now()) > _CLOCK_OFFSET_NS:

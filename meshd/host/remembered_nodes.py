@@ -14,6 +14,7 @@ from meshd.host.adapters.store import read_rows
 from meshd.network.forwarding.ended_links import REMOVED_ROW
 from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW
 from meshd.scheduler.jobs.ledger import LEDGER_ROW
+from protocols.certificate import decode_certificate
 from protocols.errors import UNREADABLE, MeshError
 from protocols.record import Presence
 from protocols.types import NodeId
@@ -23,10 +24,11 @@ _NOT_MEMBERS = (LEDGER_ROW.prefix, REMOVED_ROW.prefix, REVOKED_ROW.prefix)
 
 
 class RememberedNode(NamedTuple):
-    """The name and the site of a node, each of which is "" if it is not known."""
+    """The name, the site and the operator of a node, each of which is "" if it is not known."""
 
     name: str = ""
     site: str = ""
+    operator: str = ""
 
 
 def remembered_nodes(home: Path) -> dict[NodeId, RememberedNode]:
@@ -44,7 +46,9 @@ def remembered_nodes(home: Path) -> dict[NodeId, RememberedNode]:
             with suppress(*UNREADABLE):
                 statement = SAVED_ROW.decode(value).statement
                 if isinstance(body := statement.body, Presence):
-                    nodes[NodeId(statement.author)] = RememberedNode(body.name, body.site)
+                    sealed = body.certificate
+                    operator = decode_certificate(sealed).operator if sealed else ""
+                    nodes[NodeId(statement.author)] = RememberedNode(body.name, body.site, operator)
         elif prefix_of(key) not in _NOT_MEMBERS:
             for found in NODE_ID.findall(key.encode()):
                 nodes.setdefault(NodeId(found.decode()), RememberedNode())

@@ -150,3 +150,34 @@ def test_a_running_mesh_changes_its_operator_without_being_split(folder: Path) -
     operators = {row["operator"] for row in meshd("nodes", "--json", home=homes[0]).json}
     assert operators == {CertificateAuthority.open(folder / "acme").id}
     assert not any(meshd("id", "--json", home=home).json["open"] for home in homes)
+
+
+def test_a_start_script_keeps_its_token_and_no_command_drops_the_mesh(folder: Path) -> None:
+    start_first_node(folder)
+    home = folder / "c"
+    seed = f"/ip4/127.0.0.1/tcp/1/p2p/{meshd('id', home=folder / 'unused').out.split()[0]}"
+    with invitation(folder) as (token, _):
+        script = ("up", "-d", "--name", "b", "--bootstrap", seed, "--join", token)
+        assert meshd(*script, home=home).code == 0
+    assert meshd("down", home=home).code == 0
+
+    other = CertificateAuthority.init(folder / "other", "other", ("*",))
+    card = other.folder / "operator.toml"
+    foreign = replace(parse_token(token), trust=card.read_text(), addresses=(seed,))
+    run = meshd("up", "-d", "--join", format_token(foreign), home=home)
+    assert "[would-leave-mesh]" in run.err and " a;" in run.err
+    run = meshd("up", "-d", "--join", format_token(foreign), "--leave-mesh", home=home)
+    assert "[dial-refused]" in run.err
+    assert "it refuses a unless" in meshd("up", "-d", "--trust", str(card), home=home).err
+    run = meshd("operator", "invite", "--operator", str(other.folder), home=folder / "a")
+    assert "restore it from a backup" in run.err and "operator sign" not in run.err
+
+    home = home.rename(folder / "b")
+    run = meshd(*script, home=home)
+    assert run.code == 0 and "has joined before" not in run.err, run.err
+    until(lambda: reachable(home) == ["a", "b"], WITHIN_S)
+    assert meshd("down", home=home).code == 0
+    spent = format_token(replace(parse_token(token), secret=bytes(32)))
+    run = meshd("up", "-d", "--join", spent, home=home)
+    assert run.code == 0 and "has joined before" in run.err, run.err
+    assert len(issued(folder)) == 2

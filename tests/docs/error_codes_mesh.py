@@ -72,11 +72,11 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "key-permissions": (
             "Other users can read the node's private key.",
-            "Run `chmod 600` on it. If it may have been read, start with a new home.",
+            "Run `chmod 600` on it. If it may have been read, replace and revoke the node.",
         ),
         "key-corrupt": (
             "The node's private key cannot be parsed.",
-            "Restore it from a backup, or move it away, which gives the node a new id.",
+            "Restore it from a backup. A new key is a new node, which must be invited.",
         ),
         "store-newer": (
             "The database was written by a newer version of meshd.",
@@ -291,7 +291,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
     "Operators and certificates": {
         "no-certificate": (
             "The mesh requires certificates, and this node has none.",
-            "Run `meshd operator sign`, then `meshd up --certificate`.",
+            "Invite the node, with the folder of the operator that the mesh already has.",
         ),
         "bad-certificate": (
             "The file is not a certificate, or its signature is invalid.",
@@ -303,7 +303,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "not-trusted": (
             "The certificate was signed by an operator that the verifying node does not trust.",
-            "Add the operator with `--trust`.",
+            "Add the operator to `trust`, and keep the files that it lists now.",
         ),
         "not-allowed": (
             "The node is not on the daemon's allow-list.",
@@ -342,13 +342,17 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The join token was not used in time.",
             "Run `meshd operator invite` again, with a longer `--lifetime` if necessary.",
         ),
+        "would-leave-mesh": (
+            "The node has a mesh, whose nodes would refuse it after it has joined another.",
+            "Join with a new home, or give those nodes up with `--leave-mesh`.",
+        ),
         "invitation-exists": (
             "Another client already waits for the same invitation.",
             "Create an invitation with a new secret.",
         ),
         "no-operator": (
             "The folder does not contain an operator.",
-            "Create one with `meshd operator init`.",
+            "Give its folder with `--operator`, or restore it. Only a new mesh needs a new one.",
         ),
         "operator-exists": ("The folder already contains an operator.", "Choose another name."),
         "bad-book": (

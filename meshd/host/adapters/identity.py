@@ -121,8 +121,8 @@ def load(path: Path) -> Identity:
 def _corrupt(path: Path, why: str) -> MeshError:
     return MeshError(
         "key-corrupt",
-        f"{path} cannot be read as a key: {why}. Restore it from a backup, or move it away to "
-        "start the node with a new id",
+        f"{path} cannot be read as a key: {why}. Restore it from a backup. Without it the node "
+        "gets a new id, which the mesh refuses until its operator has certified that",
     )
 
 

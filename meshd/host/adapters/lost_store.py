@@ -40,7 +40,8 @@ A store without any rows has then lost some, and so has one with an earlier stam
 RESTORE_ADVICE = (
     f"its logs {STORE}-wal and {STORE}-shm are part of it, so never copy it without them or leave "
     "them beside another copy. Restore a backup (meshd restore FOLDER --force), put back a whole "
-    "copy (meshd up --restored), or start without its letters and jobs: meshd up --new-store"
+    "copy (meshd up --restored), or start without its letters, jobs and saved links: "
+    "meshd up --new-store"
 )
 """The advice that ends every error message about a lost or corrupt database."""
 

@@ -9,12 +9,17 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 
 from meshd.host.adapters.atomic_file import unwritable_error
 from meshd.host.adapters.certificate_authority import KEY, CertificateAuthority
 from meshd.host.adapters.home_folder import HOME_VARIABLE, home_folder
+from meshd.host.adapters.identity import load
+from meshd.host.adapters.trust_files import ADOPTED, CERTIFICATE, read_adoption, read_certificate
+from protocols.certificate import Certificate, decode_certificate
 from protocols.errors import MeshError
+from protocols.types import NodeId
 
 FOLDER = "operator"
 """Name of the personal operator's folder inside a home."""
@@ -26,11 +31,54 @@ NAME = "personal"
 def personal_folder(home: Path) -> Path:
     """Return the folder of the personal operator that belongs to a home, which may not exist yet.
 
-    That is the one in the default home, unless the home has an operator of its own.
+    That is the one in the default home, unless the home has an operator of its own, or a restore
+    has brought the operator of its certificate there.
     """
-    if has_operator(home / FOLDER):
-        return home / FOLDER
+    carried = sorted(home.glob(carried_name(NodeId("????????"))))
+    own = own_certificate(home) if carried else None
+    folders = [each for each in carried if own and own.operator in keys_in(each)]
+    return next(filter(has_operator, [*folders, home / FOLDER]), None) or default_folder()
+
+
+def default_folder() -> Path:
+    """Return the folder of the personal operator in the default home, which may not exist yet."""
     return home_folder(environ={**os.environ, HOME_VARIABLE: ""}) / FOLDER
+
+
+def carried_name(operator: NodeId) -> str:
+    """Return the name of an operator's folder in a backup or a home that is not its own place."""
+    return f"{FOLDER}-{operator[-8:]}"
+
+
+def own_certificate(home: Path, file: str = "") -> Certificate | None:
+    """Return the unverified certificate of a home's node, or None if it has no readable one.
+
+    Args:
+        file: The setting `certificate`.
+    """
+    with suppress(MeshError, OSError):
+        if (path := Path(file).expanduser() if file else home / CERTIFICATE).exists():
+            return decode_certificate(read_certificate(path))
+        adoption = read_adoption(home / ADOPTED)
+        if adoption and (sealed := adoption.adopted.get(load(home / "identity.key").node_id)):
+            return decode_certificate(sealed)
+    return None
+
+
+def keys_in(folder: Path) -> set[NodeId]:
+    """Return the ids of the usable keys in an operator's folder, including its former keys."""
+    found = set()
+    for path in folder.glob("*.key") if has_operator(folder) else ():
+        with suppress(MeshError, OSError):
+            found.add(load(path).node_id)
+    return found
+
+
+def operator_in(folder: Path) -> NodeId | None:
+    """Return the id of the operator whose key is in a folder, or None if it has no usable key."""
+    with suppress(MeshError, OSError):
+        return load(folder / KEY).node_id
+    return None
 
 
 def has_operator(folder: Path) -> bool:

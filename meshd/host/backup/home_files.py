@@ -13,6 +13,7 @@ from meshd.host.adapters.home_folder import PROGRAM_DATA, RESIDENT_DATA
 from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.adapters.lost_store import RESTORE_MARKER, STORE, USED_MARKER
 from meshd.host.adapters.trust_files import ALLOWED, MOVED, OWN_OPERATOR
+from meshd.host.moved_home import HOME_PATHS, JOINED_TRUST
 
 KEY = "identity.key"
 """Name of the file with the node's secret key."""
@@ -36,7 +37,7 @@ STREAMS = "streams.log"
 """Name of a log that releases up to 0.9.0 may have left in a home. Nothing reads it."""
 
 STATE_FILES = (
-    *(KEY, "config.toml", "node.cert", "operator-????????.toml", "sandboxed", "users.json"),
+    *(KEY, "config.toml", "node.cert", JOINED_TRUST, "sandboxed", "users.json"),
     *(OWN_OPERATOR, ALLOWED, MOVED),
     *("models.json", "model-terms.json", TOMBSTONES, "endpoint.json"),
     *(STREAMS, "exposed.json", "forwards.json", "watches.json", "listening", "interfaces.json"),
@@ -45,7 +46,7 @@ STATE_FILES = (
 )
 """Patterns of the daemon's small files, which are copied as of the same instant as the store."""
 
-REBUILT = (STORE, f"{STORE}-*", BLOBS, USED_MARKER, RESTORED, "api.sock", "api.path")
+REBUILT = (STORE, f"{STORE}-*", BLOBS, USED_MARKER, RESTORED, HOME_PATHS, "api.sock", "api.path")
 """Patterns of the entries that are not copied as files, but that a restore replaces or removes."""
 
 ROLLED_BACK = (*STATE_FILES, *REBUILT, PROGRAM_DATA)

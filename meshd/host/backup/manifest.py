@@ -15,6 +15,7 @@ from meshd.host.adapters.user_files import read_user_text
 from meshd.host.backup.home_files import KEY
 from protocols.cid import cid_of
 from protocols.errors import MALFORMED, MeshError
+from protocols.types import NodeId
 
 FORMAT = 1
 """Version of the backup format that this release writes and reads."""
@@ -87,6 +88,9 @@ class CheckedBackup(msgspec.Struct, frozen=True):
     damaged_rows: tuple[str, ...]
     """The keys of the rows that were already damaged in the home."""
     folders: FolderSummary
+    operator: NodeId | None = None
+    """The operator that has certified the node, or None if there is none."""
+    has_operator_key: bool = False
 
     @property
     def is_intact(self) -> bool:

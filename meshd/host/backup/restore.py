@@ -8,14 +8,12 @@ case the power fails between two renames.
 from __future__ import annotations
 
 import itertools
-import re
 import shutil
 import signal
 import sqlite3
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import trio
@@ -37,6 +35,7 @@ from meshd.host.adapters.lost_store import (
     check_store_exists,
 )
 from meshd.host.adapters.owner_files import folder_owners
+from meshd.host.adapters.personal_operator import FOLDER
 from meshd.host.adapters.store import Store
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.backup.copying import (
@@ -63,10 +62,17 @@ from meshd.host.backup.manifest import (
     damaged_backup,
     read_manifest,
 )
+from meshd.host.backup.operator_keys import (
+    certifying_operator,
+    holds_key,
+    protect_operators,
+    settle_operator,
+)
 from meshd.host.backup.program_folders import rebuild_folders, summarise_folders
 from meshd.host.backup.revocations import keep_revocations
 from meshd.host.backup.row_damage import check_store
 from meshd.host.config import FILE, read_settings
+from meshd.host.moved_home import moved_settings
 from meshd.node.restore import Restoration, declare_restored
 from protocols.errors import MALFORMED, MeshError
 from protocols.types import Instant
@@ -84,6 +90,8 @@ class RestoredHome:
     """The user's entries that were not restored, because the home still has them."""
     revocation_doubt: str
     """The reason why revocations since the backup may be lost, or "" if the home's were kept."""
+    operator: Path | None
+    """The folder that now has the key of the node's operator, or None if none is known."""
 
 
 def verify_backup(folder: Path, on_progress: OnProgress) -> CheckedBackup:
@@ -105,7 +113,10 @@ def verify_backup(folder: Path, on_progress: OnProgress) -> CheckedBackup:
 
 def _checked(folder: Path, manifest: BackupManifest, store: Path) -> CheckedBackup:
     rows = check_store(store)
-    return CheckedBackup(manifest, rows.set_aside, summarise_folders(folder, manifest, rows.usable))
+    summary = summarise_folders(folder, manifest, rows.usable)
+    operator = certifying_operator(folder)
+    has_key = holds_key(folder, manifest, operator)
+    return CheckedBackup(manifest, rows.set_aside, summary, operator, has_key)
 
 
 def restore_home(
@@ -135,7 +146,8 @@ def restore_home(
                 rebuild_folders(staging, manifest)
                 _move_settings(staging, manifest.homes, home)
                 is_other = _is_another_node(home, manifest.node)
-                kept = [] if is_other else _keep_newer(home, staging)
+                operators = protect_operators(home, staging)
+                kept = operators if is_other else _keep_newer(home, staging)
                 restoration = _declare(staging, now, manifest.made_at, None if is_other else home)
                 doubt = keep_revocations(home, staging)
                 if is_other:
@@ -143,7 +155,8 @@ def restore_home(
                 copier.sync()
                 with handling_stop_signals(signal.SIG_IGN):
                     replaced = _install(staging, home, kept)
-                return RestoredHome(backup, restoration, replaced, kept, doubt)
+                    operator = settle_operator(home, backup.operator)
+                return RestoredHome(backup, restoration, replaced, kept, doubt, operator)
             finally:
                 shutil.rmtree(staging, ignore_errors=True)
 
@@ -198,7 +211,7 @@ def _read_whole_manifest(folder: Path) -> BackupManifest:
 def _check_target(home: Path, *, force: bool) -> None:
     check_not_backup(home)
     names = {path.name for path in home.iterdir()} if home.exists() else set()
-    if all(matches(name, LEFT_ALONE) for name in names):
+    if all(matches(name, (*LEFT_ALONE, FOLDER)) for name in names):
         return
     if not names & {KEY, STORE, BLOBS, FILE, "lock"}:
         message = f"{home} is not empty, and is no daemon's home; name a new folder with --home"
@@ -223,19 +236,11 @@ def _stage(folder: Path, manifest: BackupManifest, copier: FileCopier) -> None:
 
 def _move_settings(staging: Path, old_homes: list[str], home: Path) -> None:
     """Point the settings that name a file in the original home at the restored copy."""
-    # A path begins a value, or follows the "=" of a link rule or the "@" of a place.
-    old = re.compile(rf"(?<![^\s=@:,;])(?:{'|'.join(map(re.escape, old_homes))})(?=/)")
-
-    def moved(value: Any) -> Any:
-        if isinstance(value, list | tuple):
-            return type(value)(map(moved, value))
-        return old.sub(lambda _: str(home), value) if isinstance(value, str) else value
-
     try:
         settings = read_settings(staging)
     except MeshError:  # A typo must not block the restore. `meshd up` reports it.
         return
-    if changes := {key: moved(value) for key, value in settings.items() if moved(value) != value}:
+    if changes := moved_settings(settings, old_homes, home):
         text = edit_toml(read_user_settings(staging / FILE), changes)
         (staging / FILE).write_bytes(text.encode())
 

@@ -37,6 +37,7 @@ from meshd.host.adapters.lost_store import (
     STORE,
     check_store_exists,
 )
+from meshd.host.adapters.personal_operator import carried_name
 from meshd.host.adapters.processes import raise_file_limit
 from meshd.host.adapters.store import error_name, is_corruption
 from meshd.host.adapters.store_damage import check_undamaged
@@ -55,6 +56,7 @@ from meshd.host.backup.manifest import (
     CheckedBackup,
     read_manifest,
 )
+from meshd.host.backup.operator_keys import certifying_operator, holds_key, outside_folder
 from meshd.host.backup.program_folders import FolderCopies, summarise_folders
 from meshd.host.backup.row_damage import DISCARD_ADVICE, check_store
 from meshd.network.blobs.pins import KEPT_ROW
@@ -77,12 +79,15 @@ _CID = re.compile(r"bafkrei[a-z2-7]{52}")
 """Pattern of a content id, as the name of a file or anywhere in stored data."""
 
 
-def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -> CheckedBackup:
+def back_up(
+    home: Path, folder: Path, on_progress: OnProgress, *, force: bool, operator: Path | None = None
+) -> CheckedBackup:
     """Write a backup of `home` as `folder`, which appears only once it is complete and durable.
 
     Args:
         force: Whether an earlier backup of the same node in `folder` may be replaced. A backup
-            that is not intact never replaces one.
+            that is not intact, or has lost the operator's key, never replaces one.
+        operator: A further folder in which the node's personal operator may be.
 
     Raises:
         MeshError: "target-exists", "disk-full", "copy-failed", or an error about the home's store.
@@ -103,11 +108,13 @@ def back_up(home: Path, folder: Path, on_progress: OnProgress, *, force: bool) -
             if stat.S_IMODE(draft.stat().st_mode) & 0o077:
                 message = f"the disk of {folder} cannot keep the node's key private; choose another"
                 raise MeshError("key-permissions", message)
-            backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node)
+            backup = _Snapshot(home, FileCopier(draft, on_progress)).take(node, operator)
             left_out = backup.folders.left_out
             gone = [each for each in left_out if (folder / RESIDENT_DATA / each).exists()]
             if replaces and (gone or not backup.is_intact):
                 raise _not_replaced(home, folder, backup, gone)
+            if replaces and not backup.has_operator_key:
+                _check_no_key_lost(folder, backup)
             _publish(draft, folder, replaces=replaces)
         finally:
             shutil.rmtree(draft, ignore_errors=True)
@@ -131,6 +138,12 @@ def _not_replaced(home: Path, folder: Path, backup: CheckedBackup, gone: list[st
         advice += f". Then restore the earlier backup, or give those rows up: {DISCARD_ADVICE}"
     message = f"{home} has {' and '.join(damage)}, which {folder} may still hold intact"
     return MeshError("target-exists", f"{message}; {advice}")
+
+
+def _check_no_key_lost(folder: Path, backup: CheckedBackup) -> None:
+    if holds_key(folder, read_manifest(folder), backup.operator):
+        message = f"{folder} has the key of the node's operator, which is no longer found here"
+        raise MeshError("target-exists", f"{message}; keep that backup, and name a new folder")
 
 
 def _check_target(folder: Path, node: str, *, force: bool) -> bool:
@@ -183,7 +196,7 @@ class _Snapshot:
         self._made_at = ""
         self._rows: CheckedRows
 
-    def take(self, node: str) -> CheckedBackup:
+    def take(self, node: str, operator_folder: Path | None) -> CheckedBackup:
         """Copy everything, write the manifest, and sync the folder."""
         (self._copier.folder / BLOBS).mkdir(mode=0o700)
         try:
@@ -196,7 +209,10 @@ class _Snapshot:
             raise self._damaged_store(str(error)) from error
         for path in sorted(self._home.iterdir()):
             if not matches(path.name, (*STATE_FILES, *REBUILT, *LEFT_ALONE)):
-                self._copy_other(path)
+                self._copy_other(path, path.name)
+        operator = certifying_operator(self._home)
+        if operator and (outside := outside_folder(self._home, operator, operator_folder)):
+            self._copy_other(outside, carried_name(operator))
         folders = FolderCopies(self._copier)
         folders.copy_all(self._home)
         manifest = BackupManifest(
@@ -210,7 +226,8 @@ class _Snapshot:
         self._copier.copy(io.BytesIO(manifest.encode()), BACKUP_MANIFEST)
         self._copier.sync()
         summary = summarise_folders(self._copier.folder, manifest, self._rows.usable)
-        return CheckedBackup(manifest, self._rows.set_aside, summary)
+        has_key = holds_key(self._copier.folder, manifest, operator)
+        return CheckedBackup(manifest, self._rows.set_aside, summary, operator, has_key)
 
     def _copy_round(self) -> bool:
         """Copy the new blobs, then take the snapshot. Return False if too many came meanwhile."""
@@ -269,9 +286,8 @@ class _Snapshot:
         message = f"cannot back up {self._home / STORE}: {reason}; {RESTORE_ADVICE}"
         return MeshError("store-failed", message)
 
-    def _copy_other(self, path: Path) -> None:
-        """Copy a file or a folder that the user keeps in the home."""
-        relative = str(path.relative_to(self._home))
+    def _copy_other(self, path: Path, relative: str) -> None:
+        """Copy a file or a folder of the user's to a relative path in the backup."""
         name = os.fsencode(relative).decode(errors="replace")  # The manifest is UTF-8.
         is_plain = name == relative and name != SNAPSHOT
         with suppress(FileNotFoundError):
@@ -285,7 +301,7 @@ class _Snapshot:
                 self._files[name] = self._copier.copy(file, name, is_executable=is_executable)
         elif is_plain and is_folder:
             for child in sorted(path.iterdir()):
-                self._copy_other(child)
+                self._copy_other(child, f"{relative}/{child.name}")
         else:
             self._skipped.append(name)
             if is_folder or path.is_file():
