@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 import msgspec
 from msgspec import Meta
@@ -10,6 +10,8 @@ from msgspec import Meta
 from protocols.appended import LastFieldOptional
 from protocols.bounds import FEATURES_MAX, Code, Name, Nanoseconds, Node_, Text
 from protocols.certificate import SignedCertificate
+from protocols.record import Record
+from protocols.succession import SUCCESSIONS_MAX
 
 PROTOCOL = "/meshd/link/1.0.0"
 """The libp2p protocol id of the stream that forms a link. It is the same for all versions."""
@@ -45,6 +47,8 @@ class Hello(LastFieldOptional, frozen=True, tag="hello"):
     link lasts until both of their predictions have ended.
     """
 
+    optional_items: ClassVar[int] = 2
+
     version: int
     """The sender's protocol version, `VERSION`."""
     node: Node_
@@ -69,6 +73,11 @@ class Hello(LastFieldOptional, frozen=True, tag="hello"):
     """Time for which the sender's plan still expects this link.
 
     It is present only in the answer to another sky, on a link that is not standing.
+    """
+    successions: Annotated[tuple[Record, ...], Meta(max_length=SUCCESSIONS_MAX)] | None = None
+    """The `Succession` statements of the sender's operator, or None if it has only one key.
+
+    The receiver applies them before it checks the certificate, whose key may be new to it.
     """
 
 

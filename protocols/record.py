@@ -43,6 +43,7 @@ from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
 from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
 from protocols.sky import SkyHoldings, SkyManifest
+from protocols.succession import KeyRetirement, Succession
 from protocols.tag import Tag
 from protocols.types import NodeId
 
@@ -377,6 +378,8 @@ Body: TypeAlias = (
     | TokenRevocation
     | CertificateRevocation
     | CertificateOffer
+    | Succession
+    | KeyRetirement
 )
 """The content of any gossip statement that this release understands."""
 
@@ -396,10 +399,19 @@ KINDS: dict[type, str] = {
     TokenRevocation: "revoked-token",
     CertificateRevocation: "revoked-cert",
     CertificateOffer: "cert-offer",
+    Succession: "successor",
+    KeyRetirement: "retired-key",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 
-_SUBJECT_BODIES = (OutageSchedule, TokenRevocation, CertificateRevocation, CertificateOffer)
+_SUBJECT_BODIES = (
+    OutageSchedule,
+    TokenRevocation,
+    CertificateRevocation,
+    CertificateOffer,
+    Succession,
+    KeyRetirement,
+)
 """The types of the bodies whose wire tag also names their subject."""
 
 _WITH_SUBJECT: dict[str, type] = {KINDS[body]: body for body in _SUBJECT_BODIES}
@@ -431,6 +443,10 @@ def kind_of(body: Body | UnknownBody) -> str:
         return f"{kind}/{body.token}"
     if isinstance(body, CertificateRevocation):
         return f"{kind}/{body.node or ''}/{body.serial}"
+    if isinstance(body, Succession):
+        return f"{kind}/{body.key}"
+    if isinstance(body, KeyRetirement):
+        return f"{kind}/{body.key}/{body.page}"
     return f"{kind}/{body.satellite}" if isinstance(body, Orbit) else kind
 
 
@@ -522,7 +538,7 @@ def read(record: Record) -> Statement:
 
 
 def _read_with_subject(record: Record, head: CarriedStatement) -> Statement:
-    """Decode a statement whose wire tag must name the node, token or certificate it is about."""
+    """Decode a statement whose wire tag must name its subject, such as a node or a token."""
     kind = head.body.kind.partition("/")[0]
     try:
         _, *fields = msgspec.msgpack.decode(record.statement)[4]

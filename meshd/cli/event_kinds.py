@@ -17,8 +17,8 @@ _NAMES = """
     job-cancelled job-ended job-exists job-forgotten job-late job-removed kept-full letter-arrived
     letter-kept letter-refused letter-settled link-down link-failed link-up listings-full missed
     model-cancelled model-moved model-taken-over name-conflict node-cleared node-gone node-left
-    node-replaced node-suspected not-exposed outputs-removed outputs-superseded outputs-withdrawn
-    packet-arrived
+    node-replaced node-suspected not-exposed operator-keys-changed outputs-removed
+    outputs-superseded outputs-withdrawn packet-arrived
     packet-dropped packet-lost plan record-from-future renewal-delivered request-failed
     request-refused resident-failed resident-rolled-back resident-state result-unfetched
     results-expired revoked row-set-aside service-answered service-committed

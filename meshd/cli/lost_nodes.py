@@ -11,7 +11,7 @@ from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.host.adapters.identity import load
 from meshd.host.adapters.personal_operator import own_certificate
 from meshd.host.adapters.terminal import print_warning
-from meshd.host.adapters.trust_files import OWN_OPERATOR, read_trust
+from meshd.host.adapters.trust_files import OWN_OPERATOR, read_trust, with_home_keys
 from meshd.host.config import Config
 from protocols.errors import MeshError
 from protocols.types import NodeId
@@ -42,6 +42,7 @@ def warn_of_lost_nodes(home: Path, config: Config) -> None:
         policy = read_trust(config.trust, None)
         if not config.trust and (own := own_certificate(home, config.certificate)):
             policy = TrustPolicy((Operator(own.operator),))
+        policy = with_home_keys(policy, home)
         if policy.open or any(policy.trusts(each.id) for each in former.operators):
             return
         if names := lost_nodes(home, policy):

@@ -113,7 +113,7 @@ def renew(
         by_serial = dict(zip(lifetimes, renewed, strict=True))
         late = [by_serial[each.issued.serial] for each in targets if each.ends_at <= now]
         publish_offers(client, authority, late, listing)
-    _report(await_answers(client, {each.issued.node for each in targets}, wait_ns), json)
+    report_renewals(await_answers(client, {each.issued.node for each in targets}, wait_ns), json)
 
 
 def renewals(home: Home = None, json: Json = False) -> None:
@@ -244,7 +244,7 @@ def _lifetime(
     return lifetime_ns
 
 
-def _report(rows: Sequence[Row], json: bool) -> None:
+def report_renewals(rows: Sequence[Row], json: bool) -> None:
     """Print the outcome of the renewals, and exit with status 1 if a node has refused one."""
     states = {row["renewal"]["state"] for row in rows}
     if json:

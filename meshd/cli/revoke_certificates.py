@@ -19,11 +19,11 @@ from meshd.client.connection import Client
 from meshd.core.trust.revoked_certificates import KnownRevocations, RevokedSerial
 from meshd.host.adapters.address import in_base58
 from meshd.host.adapters.certificate_authority import CertificateAuthority, SignedRevocations
+from meshd.host.adapters.key_rollover import keys_of
 from meshd.host.adapters.terminal import print_json, print_status, print_warning
 from protocols.certificate import CertificateRevocation, decode_certificate
 from protocols.errors import InputError, MeshError
 from protocols.features import OLDEST_PEER, OLDEST_PEER_RELEASE, V12
-from protocols.types import NodeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ def _revoke_in_mesh(
         The revocations, and the services that they end.
     """
     nodes = client.get("/v1/nodes")
-    view = _ask(client, authority.id)
+    view = _ask(client, authority)
     shown = [CertificateRevocation(row["node"], row["serial"]) for row in view.certificates]
     # A certificate that is still on its way would otherwise readmit the node.
     coming = map(decode_certificate, signed_in(view.certificates))
@@ -174,9 +174,11 @@ def _describe_end(service: str) -> str:
     )
 
 
-def _ask(client: Client, operator: NodeId) -> _MeshView:
+def _ask(client: Client, authority: CertificateAuthority) -> _MeshView:
+    operator = authority.id
+    keys = keys_of(authority).of(operator)
     listing = client.get("/v1/certificates")
-    certificates = [row for row in listing["certificates"] if row["operator"] == operator]
+    certificates = [row for row in listing["certificates"] if row["operator"] in keys]
     if found := listing["revocations"].get(operator):
         entries = frozenset(map(RevokedSerial, found["serials"], found["holders"]))
         return _MeshView(KnownRevocations(entries, found["sequence"]), certificates)

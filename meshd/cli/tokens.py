@@ -157,7 +157,6 @@ def grant(
     Example: meshd operator grant --operator acme --region europe --region sunlit
     """
     from meshd.daemon.api import auth
-    from meshd.host.adapters.certificate_authority import CertificateAuthority
 
     bounds = auth.CapabilityBounds(
         until=instant_of(at) + parse_lifetime(lifetime, "365d"),
@@ -173,9 +172,20 @@ def grant(
     if name or user is not None:
         message = "a narrowed copy keeps the name and the user of its token"
         raise InputError("usage", f"{message}; leave out --name and --user, or --narrow")
-    issuer = NodeId(signer) if signer else CertificateAuthority.open(folder_of(operator)).id
+    issuer = NodeId(signer) if signer else _issuer_of(narrow, folder_of(operator))
     token = auth.attenuate(narrow, issuer, bounds)
     _print_capability(token, auth.Capability.read(token, (issuer,)), json)
+
+
+def _issuer_of(token: str, folder: Path) -> NodeId:
+    """Return the key of the operator in a folder that has signed a token, if it has several."""
+    from meshd.daemon.api.auth import Capability
+    from meshd.host.adapters.certificate_authority import CertificateAuthority
+    from meshd.host.adapters.key_rollover import keys_of
+
+    authority = CertificateAuthority.open(folder)
+    keys = keys_of(authority).of(authority.id)
+    return authority.id if len(keys) == 1 else Capability.read(token, keys).operator
 
 
 def admit(
@@ -285,9 +295,8 @@ def book_entry(capability: Capability) -> IssuedToken:
     from meshd.host.adapters.token_book import IssuedToken
 
     rights = tuple(sorted(capability.rights))
-    return IssuedToken(
-        capability.id, capability.label, capability.user, rights, capability.issued_until
-    )
+    facts = (capability.id, capability.label, capability.user, rights, capability.issued_until)
+    return IssuedToken(*facts, key=capability.operator)
 
 
 def _granted_regions(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.cluster.clocks import ClockOffsets
 from meshd.cluster.conditions import OBSTACLES, NodeCondition, Role
@@ -33,6 +35,8 @@ class Cluster:
         self.outages = Outages(me, pace, self.clocks)
         self.local_health = LocalHealth(pace)
         self.own_disk = OwnDisk()
+        self.identity_of: Callable[[str], NodeId] = NodeId
+        """Returns the id that stands for the operator of a key, which may have several."""
 
     @property
     def geometry(self) -> Geometry:

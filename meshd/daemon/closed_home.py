@@ -18,6 +18,7 @@ from meshd.core.trust.policy import TrustPolicy
 from meshd.daemon.security import bootstrap_of, certificate_path, token_issuers
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.certificate_authority import CARD, PERSONAL_TERMS, CertificateAuthority
+from meshd.host.adapters.key_rollover import keys_of
 from meshd.host.adapters.laboratory_folder import LABORATORY
 from meshd.host.adapters.lost_store import has_been_used
 from meshd.host.adapters.personal_operator import (
@@ -36,6 +37,7 @@ from meshd.host.adapters.trust_files import (
     read_adoption,
     read_certificate,
     read_trust,
+    with_home_keys,
 )
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.config import Config
@@ -84,6 +86,7 @@ class ClosedHome:
             print_warning(
                 f"{self._home / ADOPTED} does not name this node, {self._me}, so it is not used"
             )
+        policy = with_home_keys(policy, self._home)
         token_issuers(self._config, policy)
         return policy
 
@@ -120,7 +123,7 @@ class ClosedHome:
             folder = ensure_operator(folder) if self._operator else ensure_personal(self._home)
         elif not self._needs_another(own, folder):
             path = self._home / OWN_OPERATOR
-            is_current = path.exists() and read_trust((str(path),), None).trusts(own.operator)
+            is_current = path.exists() and self._read(path).trusts(own.operator)
             return path if is_current else self._write(OWN_OPERATOR, _card(own.operator))
         with CertificateAuthority.locked(folder) as authority:
             sealed, _ = authority.certify(self._me, self._site, *PERSONAL_TERMS)
@@ -128,6 +131,9 @@ class ClosedHome:
         path = self._write(OWN_OPERATOR, read_user_settings(folder / CARD))
         write_atomically(self._certificate, certificate_text(sealed).encode(), 0o644)
         return path
+
+    def _read(self, path: Path) -> TrustPolicy:
+        return with_home_keys(read_trust((str(path),), None), self._home)
 
     def _own_certificate(self) -> Certificate | None:
         if self._has_certificate:
@@ -141,7 +147,7 @@ class ClosedHome:
         if not has_operator(folder):
             return False
         authority = CertificateAuthority.open(folder)
-        return authority.book.is_personal and authority.id == own.operator
+        return authority.book.is_personal and own.operator in keys_of(authority).of(authority.id)
 
     def _write(self, name: str, text: str) -> Path:
         path = self._home / name

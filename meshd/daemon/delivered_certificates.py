@@ -16,6 +16,7 @@ import trio
 from meshd.core import Note
 from meshd.core.trust.certificates import supersedes
 from meshd.core.trust.policy import TrustPolicy
+from meshd.core.trust.trust import KEYS_CHANGED
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.security import certificate_path
@@ -26,6 +27,7 @@ from meshd.host.adapters.trust_files import (
     certificate_text,
     read_certificate,
     renew_certificate_file,
+    save_home_keys,
 )
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import MeshError
@@ -59,6 +61,8 @@ async def save_certificates(context: DaemonContext, restart: Callable[[], object
     with context.driver.subscribe(_is_delivery) as deliveries:
         while (sealed := node.trust.policy.certificate) is not None:
             try:
+                # The next start cannot verify a certificate without the keys, so they come first.
+                await run_in_thread(save_home_keys, node.trust.policy, context.home)
                 if (move := node.renewals.move) is not None:
                     await run_in_thread(_write_moved, context.home, move)
                     restart()
@@ -82,5 +86,5 @@ def _write_moved(home: Path, sealed: SignedCertificate) -> None:
 
 
 def _is_delivery(notification: Notification) -> bool:
-    codes = ("certificate-renewed", "site-changed")
+    codes = ("certificate-renewed", "site-changed", KEYS_CHANGED)
     return isinstance(notification, Note) and notification.code in codes

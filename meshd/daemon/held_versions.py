@@ -194,8 +194,8 @@ class HeldVersions:
         return source.updates.warnings(self._context.clock.now()) if source else []
 
     def _name(self, author: str) -> str:
-        operators = self._context.node.config.trust.operators
-        names = (operator.name for operator in operators if operator.id == author)
+        policy = self._context.node.config.trust
+        names = (each.name for each in policy.operators if policy.is_same_operator(each.id, author))
         return next(names, "") or self._context.names.name_of(NodeId(author))
 
 

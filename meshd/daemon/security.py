@@ -84,7 +84,7 @@ def check_satellite_owners(policy: TrustPolicy, plan_source: PlanSource | None) 
         return
     for name in plan_source.sky.names:
         claims = [operator.name for operator in policy.operators if operator.flies(name)]
-        if len(claims) > 1:
+        if len(claims) > 1 and policy.owner_of(name) is None:
             message = f"{' and '.join(claims)} both claim to fly {name}; name the satellites of "
             raise InputError("bad-trust", message + 'each in its operator.toml, as ["ONE-*"]')
 
@@ -104,7 +104,7 @@ def find_operator(name: str, policy: TrustPolicy) -> NodeId:
 
 
 def token_issuers(config: Config, policy: TrustPolicy) -> frozenset[NodeId]:
-    """Return the operators whose tokens a daemon accepts: its own, and those of `accept_tokens`.
+    """Return the keys of a daemon's own operator, and of those in its setting `accept_tokens`.
 
     Raises:
         InputError: "bad-config" if that setting names an operator that is not trusted.
@@ -115,7 +115,7 @@ def token_issuers(config: Config, policy: TrustPolicy) -> frozenset[NodeId]:
         raise InputError("bad-config", f"--accept-tokens: {error.message}") from None
     if not policy.open and policy.certificate is not None:
         issuers.add(NodeId(decode_certificate(policy.certificate).operator))
-    return frozenset(issuers)
+    return frozenset(key for each in issuers for key in policy.keys.of(each))
 
 
 def trust_status(trust: Trust, now: Instant) -> TrustStatus:
@@ -136,7 +136,13 @@ def trust_status(trust: Trust, now: Instant) -> TrustStatus:
     return TrustStatus(
         open=policy.open,
         operators=[
-            OperatorInfo(operator.id, operator.name, list(operator.satellites))
+            OperatorInfo(
+                operator.id,
+                operator.name,
+                list(operator.satellites),
+                list(policy.keys.in_use(operator.id)),
+                [key for key in policy.keys.of(operator.id) if key in policy.keys.retired],
+            )
             for operator in policy.operators
         ],
         allow=list(policy.allow),

@@ -1,7 +1,8 @@
 """Merges the revocations of several stores, so that a restore undoes none of them.
 
 Revocations form a grow-only set, so the merge is a union. The node verifies the signed ones again
-at its start, and enforces only those of operators that it trusts.
+at its start, and enforces only those of operators that it trusts. The same holds for the
+successions and retirements of operators' keys.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from meshd.core.roster import StatementEntry
+from meshd.core.trust.operator_keys import KEY_ROW
 from meshd.network.gossip.saved_statements import REVOKED_ROW, SAVED_ROW, listed_rows
 from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
 
@@ -22,7 +24,7 @@ def merge_revocations(rows: Iterable[tuple[str, bytes]]) -> dict[str, bytes]:
     merged: dict[str, bytes] = {}
     latest: dict[str, StatementEntry] = {}
     for key, value in rows:
-        if key.startswith(REVOKED_ROW.prefix):
+        if key.startswith((REVOKED_ROW.prefix, KEY_ROW.prefix)):
             merged[key] = value
         if not key.startswith(SAVED_ROW.prefix):
             continue

@@ -38,6 +38,7 @@ from meshd.core import (
     Persist,
     ProblemNoted,
     Publish,
+    RecordsLoaded,
     ReportJob,
     SkyRulesChanged,
     Started,
@@ -316,6 +317,7 @@ class Node:
         self.router = router
         self.context = context = new_context(router, cluster, config.budget)
         self.trust = Trust(me, config.trust, verifier, cluster.steady)
+        cluster.identity_of = self.trust.identity_of
         self.renewals = CertificateRenewals(context, self.trust, config.instance is not None)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
@@ -529,9 +531,8 @@ class Node:
             effects += self._deliver(HoldsChanged(), now)
         if self._touched & _ROOM_PARTS:
             self.health.check_room(now)
-        if self.trust.policy is not self.config.trust:  # The certificate has been renewed.
-            self.config = replace(self.config, trust=self.trust.policy)
-            effects += [] if type(event) is Started else self._announce(now)
+        if self.trust.policy is not self.config.trust:
+            effects += self._on_new_policy(event, now)
         if type(event) in _CHANGE_PRESENCE:
             effects += self._publish_presence(cast(_PresenceChange, event), now)
         elif (
@@ -542,6 +543,18 @@ class Node:
         if now >= steady.save_at or (self._commits and now >= steady.stale_at):
             effects.append(self._save_clock(now))
         return worker_orders_first(effects) if self._commits else effects
+
+    def _on_new_policy(self, event: Event, now: Instant) -> list[Effect]:
+        """Spread a new certificate of this node, or the keys that a handshake has brought."""
+        before = self.config
+        self.config = replace(before, trust=self.trust.policy)
+        if type(event) is Started:
+            return []
+        keys = self.trust.policy.keys
+        news = tuple(each for each in keys.statements if each not in before.trust.keys.statements)
+        effects = self._deliver(RecordsLoaded(news), now) if news else []
+        is_same = before.presence(()) == self.config.presence(())
+        return effects if is_same else effects + self._announce(now)
 
     def _update_cluster(self, event: Event, now: Instant) -> None:
         """Note a step of the clock, the end of a payload's wait, or a change of the disk."""

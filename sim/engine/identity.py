@@ -8,6 +8,7 @@ is harmless because simulated nodes do not try.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable
 from functools import cache, lru_cache
 from typing import Literal, TypeAlias
 
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from meshd.core.renewals import RenewalWanted
 from meshd.core.trust.certificates import renewed, seal
+from meshd.core.trust.operator_keys import OperatorKeys
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.host.adapters.address import node_id_of
 from meshd.host.adapters.identity import Identity, SignatureCache
@@ -26,7 +28,7 @@ from meshd.host.adapters.packet_cipher import PairwiseCipher
 from protocols.certificate import ELEMENTS, Certificate, SignedCertificate, decode_certificate
 from protocols.cipher import NONCE_BYTES, Cipher, Encrypted
 from protocols.forward import MAC_BYTES, Authenticator
-from protocols.record import Signer, Verifier
+from protocols.record import Record, Signer, Verifier
 from protocols.types import MINUTE, Duration, Instant, NodeId
 from sim.engine.random_streams import random_stream
 
@@ -105,6 +107,31 @@ class CertificateAuthorities:
         self._seed = seed
         self._scheme = scheme
         self.ids = tuple(node_id(seed, f"operator-{number}") for number in range(count))
+        self._names = {key: f"operator-{number}" for number, key in enumerate(self.ids)}
+        """The name from which each key is derived, including the keys that replace others."""
+        self.keys = OperatorKeys()
+        """The successions and retirements that the operators have signed."""
+        self.latest: dict[NodeId, SignedCertificate] = {}
+        """The last certificate that an action has issued for each node."""
+
+    def new_key(self) -> NodeId:
+        """Create a key that no operator has used yet, and return its id."""
+        name = f"operator-key-{len(self._names)}"
+        key = node_id(self._seed, name)
+        self._names[key] = name
+        return key
+
+    def signer(self, key: NodeId) -> Signer:
+        """Return the function that signs with a key of an operator."""
+        return signer_of(self._scheme, self._seed, self._names[key], key)
+
+    def present_key(self, key: NodeId) -> NodeId:
+        """Return the key with which the operator of some key signs now."""
+        return next(each for each in self.keys.of(key) if not self.keys.successors(each))
+
+    def record(self, records: Iterable[Record]) -> None:
+        """Add successions or retirements to `keys`."""
+        self.keys = self.keys.extended(records, self.ids, verifier_of(self._scheme))
 
     def trust_policy(self, index: int, node: NodeId, site: str) -> TrustPolicy:
         """Return the trust policy of the host at `index`, including its node's certificate."""
@@ -121,26 +148,25 @@ class CertificateAuthorities:
     ) -> SignedCertificate:
         """Issue a node's certificate, signed by operator number `index % count`."""
         operator = self.ids[index % len(self.ids)]
-        return self._seal(Certificate(node, operator, (ELEMENTS,), site, 0, ends, index + 1))
+        return self.seal(Certificate(node, operator, (ELEMENTS,), site, 0, ends, index + 1))
 
     def renewal(self, policy: TrustPolicy, now: Instant, lifetime_ns: Duration) -> RenewalWanted:
         """Sign a renewal for the node with this policy, and return the event for a station."""
         assert policy.certificate is not None
         first = decode_certificate(policy.certificate)
         begin = max(0, now - BACKDATE_NS)
-        return RenewalWanted(self._seal(renewed(first, begin, now + lifetime_ns - begin)))
+        return RenewalWanted(self.seal(renewed(first, begin, now + lifetime_ns - begin)))
 
     def reissue(self, policy: TrustPolicy, now: Instant, lifetime_ns: Duration) -> RenewalWanted:
         """Sign a new certificate for the node with this policy, with its present site and roles."""
         plain = decode_certificate(self.renewal(policy, now, lifetime_ns).certificate)
         issued_at = max(now, (plain.issued_at or 0) + 1)
         serial = plain.serial + REISSUE_STEP
-        return RenewalWanted(self._seal(replace(plain, serial=serial, issued_at=issued_at)))
+        return RenewalWanted(self.seal(replace(plain, serial=serial, issued_at=issued_at)))
 
-    def _seal(self, plain: Certificate) -> SignedCertificate:
-        operator = NodeId(plain.operator)
-        name = f"operator-{self.ids.index(operator)}"
-        return seal(plain, signer_of(self._scheme, self._seed, name, operator))
+    def seal(self, plain: Certificate) -> SignedCertificate:
+        """Sign a certificate with the key that it names."""
+        return seal(plain, self.signer(plain.operator))
 
 
 def modelled_signer(author: NodeId) -> Signer:

@@ -56,6 +56,7 @@ from sim.invariants.joining import BootstrapDials, IdleSlots, PinnedLinks
 from sim.invariants.keeping import DataKeeping
 from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
+from sim.invariants.operator_keys import KeySuccession
 from sim.invariants.operators import OperatorSeparation
 from sim.invariants.outages import OutagePlanning
 from sim.invariants.outputs import PublishedOutputs
@@ -92,6 +93,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     RecordMonotonicity,
     RecordAuthorization,
     CertificateRenewals,
+    KeySuccession,
     HealthReports,
     DetectorAccuracy,
     OutagePlanning,

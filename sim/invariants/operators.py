@@ -27,6 +27,8 @@ class OperatorSeparation(Invariant):
 
     def __post_init__(self) -> None:
         self._operators: dict[NodeId | None, str] = {}
+        self._has_merged = False
+        """Whether two operators have merged, after which the first certificates prove nothing."""
         self._turn_operators: dict[tuple[str, str], set[str]] = {}
         """The operators that services were admitted for, by their own operator and their name."""
 
@@ -36,6 +38,10 @@ class OperatorSeparation(Invariant):
     def after_event(self, host: Host, step: Step) -> None:
         policy = host.config.trust
         if len(policy.operators) < 2 or policy.certificate is None:
+            return
+        trust = host.running.trust
+        self._has_merged |= any(trust.identity_of(each.id) != each.id for each in policy.operators)
+        if self._has_merged:
             return
         if type(step.event) is Started:
             self._operators[host.id] = decode_certificate(policy.certificate).operator

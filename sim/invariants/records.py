@@ -186,7 +186,7 @@ class RecordAuthorization(Invariant):
     def _allowed(self, host: Host, statement: Statement, local_time: Instant) -> bool:
         author = NodeId(statement.author)
         body = statement.body
-        operators = [operator.id for operator in host.config.trust.operators]
+        operators = _numbers_of_keys(host)
         if isinstance(
             body, Revocations | CertificateRevocation | TokenRevocation | CertificateOffer
         ):
@@ -201,8 +201,8 @@ class RecordAuthorization(Invariant):
         fleet = body.name.rsplit("-", 1)[0]
         if certificate is None or not _possible(body) or not _holds(certificate, local_time):
             return False
-        number = operators.index(NodeId(certificate.operator))
-        return ELEMENTS in certificate.roles and fleet == f"sat-{number}"
+        fleets = [f"sat-{number}" for number in operators[certificate.operator]]
+        return ELEMENTS in certificate.roles and fleet in fleets
 
     def _certificate(
         self, host: Host, node: NodeId, sealed: SignedCertificate | None
@@ -215,13 +215,21 @@ class RecordAuthorization(Invariant):
         if sealed is None:
             return None
         found = msgspec.msgpack.decode(sealed.certificate, type=Certificate)
-        operators = [operator.id for operator in host.config.trust.operators]
-        if found.node != node or found.operator not in operators:
+        if found.node != node or found.operator not in _numbers_of_keys(host):
             return None
         genuine = self.verifier(
             NodeId(found.operator), DOMAIN + sealed.certificate, sealed.signature
         )
         return found if genuine else None
+
+
+def _numbers_of_keys(host: Host) -> dict[NodeId, list[int]]:
+    """Return the configured operators that each key stands for. `KeySuccession` checks the keys."""
+    numbers: dict[NodeId, list[int]] = {}
+    for number, operator in enumerate(host.config.trust.operators):
+        for key in host.running.trust.policy.keys.of(operator.id):
+            numbers.setdefault(key, []).append(number)
+    return numbers
 
 
 def _holds(certificate: Certificate, at: Instant) -> bool:

@@ -138,8 +138,11 @@ def _changes_in(data: bytes | None) -> tuple[SkyChange, ...]:
 
 def _is_entitled(host: Host, held: HeldVersion, site: str) -> bool:
     """Return whether a site belongs to the operator that has certified a version's author."""
-    policy = host.config.trust
-    is_own = policy.owner_of(site) == held.operator and held.only_site in ("", site)
+    policy = host.running.trust.policy
+    is_own = policy.owner_of(site) == policy.keys.identity(held.operator) and held.only_site in (
+        "",
+        site,
+    )
     return policy.open or is_own
 
 

@@ -42,6 +42,7 @@ from sim.scenario.actions import (
     Disturb,
     FaultAction,
     FlipBit,
+    KeyAction,
     PublishSky,
     Readmit,
     Reboot,
@@ -304,7 +305,7 @@ def _check_lifetimes(scenario: Scenario) -> None:
     if scenario.node.certificate_lifetime:
         raise ScenarioError(message, "node.certificate_lifetime")
     for index, action in enumerate(scenario.timeline):
-        if isinstance(action, Renew | Readmit):
+        if isinstance(action, Renew | Readmit | KeyAction):
             raise ScenarioError(message, f"timeline[{index}]")
 
 

@@ -363,6 +363,26 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The operator has not issued such a certificate.",
             "List the certificates with `meshd operator show`.",
         ),
+        "key-retired": (
+            "The operator has retired the key of this certificate or folder.",
+            "Run `meshd operator recertify` with the folder that has the present key.",
+        ),
+        "former-key": (
+            "The key in the operator's folder has a successor.",
+            "Use the folder with that key. If it is lost, run `meshd operator replace --force`.",
+        ),
+        "nodes-not-ready": (
+            "The change of keys would cut off the named nodes, or end the named tokens.",
+            "Do what the message says for each, or add `--force`.",
+        ),
+        "no-consent": (
+            "The consent to a merge is incomplete, or was given to another key.",
+            "Ask for `meshd operator accept` with the id that `meshd operator show` prints.",
+        ),
+        "successions-full": (
+            "The operator has had as many replacements and merges as it can.",
+            "Keep the present key.",
+        ),
         "renewals-full": (
             "The daemon holds as many renewals as it can.",
             "Renew the other nodes at another daemon.",

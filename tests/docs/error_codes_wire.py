@@ -61,6 +61,12 @@ WIRE_CODES: dict[str, tuple[str, str]] = {
         "hello, gossip, `Decline`",
         "The operator has revoked the certificate.",
     ),
+    "key-retired": (
+        "hello, gossip",
+        "The certificate or the statement rests on a key that its operator has retired.",
+    ),
+    "no-consent": ("gossip", "The successor in a `Succession` has not signed its consent."),
+    "successions-full": ("gossip", "The operator has as many successions as it can."),
     "revocations-full": (
         "gossip",
         "The operator has already revoked the maximum number of certificates.",

@@ -366,6 +366,12 @@ OPERATORS = (
         "revocations-full",
     ),
     Limit(
+        "replacements and merges of one operator's keys",
+        "protocols:SUCCESSIONS_MAX",
+        "",
+        "successions-full",
+    ),
+    Limit(
         "nodes for which one daemon holds renewals",
         "meshd.network.membership:RENEWALS_MAX",
         "",

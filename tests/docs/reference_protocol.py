@@ -45,6 +45,7 @@ SECTIONS = {
     "client": "Requests of clients",
     "join": "Invitations",
     "renewal": "Renewal of certificates",
+    "succession": "Succession of keys",
     "stream": "Streams",
     "serve": "Served models",
     "zones": "Zones",

@@ -30,6 +30,7 @@ MODEL = {"do": "serve-model", "from": "a", "on": "b"}
 STANDING = {"do": "standing", "from": "a", "on": "b*", "estimate_s": 0.5}
 RESIDENT = {"do": "start-resident", "from": "a", "on": "b*"}
 LEDGER = {"do": "serve", "from": "a", "guardians": 3, "estimate_s": 0.1}
+REPLACE = {"do": "replace-key", "from": "a"}
 ENDS = {"from": "a", "to": "c"}
 B = {"nodes": "b"}
 BRIEFLY = {"nodes": "b*", "for": "2s"}
@@ -48,6 +49,10 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "reboot": [JOB, {"do": "reboot", "by": "-40d", **BRIEFLY}],
     "readmit": [{"do": "revoke", **B}, {"do": "readmit", "from": "a", **B}],
     "renew": [{"do": "renew", "from": "a", **B}],
+    "replace-key": [REPLACE],
+    "recertify": [REPLACE, {"do": "recertify", "from": "c"}],
+    "retire-keys": [REPLACE, {"do": "retire-keys", "from": "a", "force": True}],
+    "merge-operators": [{"do": "merge-operators", "from": "b", "to": "a"}],
     **{
         word: [{"do": fault, **B}, {"do": word, **B}, JOB]
         for fault, word in (
@@ -95,6 +100,10 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
 
 NODE_RULES = {"start": {"asleep": "b"}} | {
     word: {"operators": 1} for word in ("revoke", "renew", "readmit")
+}
+NODE_RULES |= {
+    word: {"operators": 2}
+    for word in ("replace-key", "recertify", "retire-keys", "merge-operators")
 }
 APPLICATIONS = ("stream", "serve-model", "infer", "stop-model", "map")
 

@@ -75,6 +75,7 @@ ALWAYS_USED = {
     "reboot": "by down",
     "renew": "lifetime",
     "readmit": "lifetime",
+    "retire-keys": "force",
     "stream": "size_bytes writes rate_hz",
     "serve-model": "name on operator replicas compute stages model_bytes",
     "stop-model": "name",

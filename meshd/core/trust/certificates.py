@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 
 import msgspec
+from msgspec.structs import replace
 
+from meshd.core.trust.operator_keys import RETIRED
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.revoked_certificates import RevokedSerial, is_covered
 from protocols.appended import shortened
+from protocols.bounds import NANOSECONDS_MAX
 from protocols.certificate import DOMAIN, Certificate, SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.record import Signer, Verifier
@@ -23,6 +27,7 @@ CERTIFICATE_ERRORS = (
     "certificate-not-yet",
     "certificate-expired",
     "certificate-revoked",
+    RETIRED,
 )
 """The error codes with which the trust check can refuse a node as a neighbour."""
 
@@ -93,6 +98,37 @@ def renewed(certificate: Certificate, begin: Instant, lifetime_ns: Duration) -> 
     cannot bring back a site or role that a later certificate has taken away.
     """
     return msgspec.structs.replace(certificate, not_before=begin, not_after=begin + lifetime_ns)
+
+
+def reissued(certificate: Certificate, key: NodeId) -> Certificate:
+    """Return the same certificate from another key of its operator, which supersedes it.
+
+    Its time of issue is only one nanosecond later, so it cannot undo a later change of its site or
+    roles. It keeps the serial number, so one revocation covers both.
+    """
+    issued_at = min((certificate.issued_at or 0) + 1, NANOSECONDS_MAX)
+    return msgspec.structs.replace(certificate, operator=key, issued_at=issued_at)
+
+
+def latest_certificates(
+    own: Iterable[Certificate],
+    shown: Iterable[SignedCertificate],
+    policy: TrustPolicy,
+    verifier: Verifier,
+) -> dict[NodeId, Certificate]:
+    """Return each node's latest certificate, among an operator's own and authentic shown ones."""
+    known = list(own)
+    for sealed in shown:
+        with suppress(ProtocolError):
+            node = decode_certificate(sealed).node
+            known.append(verify_certificate(sealed, node, policy, verifier))
+    known.sort(key=lambda each: each.issued_at or 0)
+    latest: dict[NodeId, Certificate] = {}
+    for each in known:
+        before = latest.get(each.node)
+        if before is None or not renews(before, replace(each, operator=before.operator)):
+            latest[each.node] = each
+    return latest
 
 
 def is_same_grant(one: Certificate, other: Certificate) -> bool:

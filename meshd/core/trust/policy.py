@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
+from meshd.core.trust.operator_keys import OperatorKeys
 from protocols.certificate import SignedCertificate, decode_certificate
+from protocols.record import Record, Verifier
 from protocols.types import NodeId
 
 OPERATORS_MAX = 64
@@ -46,6 +48,8 @@ class TrustPolicy:
     Each counts for its node whether or not the node presents it, so that the node can run the
     previous release. It expires and is revoked like any other.
     """
+    keys: OperatorKeys = field(default_factory=OperatorKeys)
+    """The other keys of the `operators`, which follow from their signed statements."""
 
     @property
     def open(self) -> bool:
@@ -60,11 +64,18 @@ class TrustPolicy:
         return not (self.open and self.allow) or node in self.allow
 
     def trusts(self, operator: NodeId) -> bool:
-        return any(known.id == operator for known in self.operators)
+        """Return whether a key belongs to a trusted operator. It may have been retired since."""
+        keys = self.keys.of(operator)
+        return any(known.id in keys for known in self.operators)
 
-    def is_same_operator(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether two operator ids stand for the same operator."""
-        return one == other
+    def is_same_operator(self, one: str, other: str) -> bool:
+        """Return whether two keys belong to one operator."""
+        return other in self.keys.of(one)
+
+    def with_keys(self, records: Iterable[Record], verifier: Verifier) -> TrustPolicy:
+        """Return the policy with the valid successions and retirements among some records."""
+        keys = self.keys.extended(records, [each.id for each in self.operators], verifier)
+        return self if keys is self.keys else replace(self, keys=keys)
 
     def certificate_for(
         self, node: NodeId, shown: SignedCertificate | None
@@ -85,5 +96,5 @@ class TrustPolicy:
         """Return the operator that owns a satellite, or None unless exactly one operator
         claims it.
         """
-        claims = [known.id for known in self.operators if known.flies(satellite)]
-        return claims[0] if len(claims) == 1 else None
+        claims = {self.keys.identity(each.id) for each in self.operators if each.flies(satellite)}
+        return claims.pop() if len(claims) == 1 else None

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple, Protocol
+
+from msgspec import msgpack
 
 from meshd.core import (
     Effect,
     Event,
     NodeForgotten,
     Note,
+    Persist,
     RosterLoaded,
     Started,
     StatementAccepted,
@@ -20,6 +23,7 @@ from meshd.core import (
 )
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.core.trust.certificates import invalid_reason, renews, supersedes, verify_certificate
+from meshd.core.trust.operator_keys import KEY_ROW, RETIRED, digest_of
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.revoked_certificates import (
     REVOKED_CERTIFICATES_MAX,
@@ -31,6 +35,7 @@ from meshd.core.trust.revoked_tokens import RevokedTokens
 from meshd.orbits.sky.element_schedule import AHEAD_MAX_NS, TICK_NS, elements_of, epoch_error
 from meshd.orbits.sky.elements import check_elements
 from protocols.certificate import (
+    ANY_HOLDER,
     ELEMENTS,
     Certificate,
     CertificateOffer,
@@ -42,8 +47,9 @@ from protocols.certificate import (
 )
 from protocols.errors import MeshError, ProtocolError
 from protocols.outage import OutageSchedule
-from protocols.record import CarriedStatement, Orbit, Presence, Statement, Verifier
+from protocols.record import CarriedStatement, Orbit, Presence, Record, Statement, Verifier
 from protocols.sky import SkyManifest
+from protocols.succession import KeyRetirement, Succession
 from protocols.types import MINUTE, Instant, NodeId
 
 UNKNOWN = "unknown-author"
@@ -51,6 +57,9 @@ UNKNOWN = "unknown-author"
 
 SIGNING_SKEW_NS = MINUTE
 """Time by which a version of the sky may be dated after its manifest, by another clock."""
+
+KEYS_CHANGED = "operator-keys-changed"
+"""The code of the note that a node has learned of a succession or a retirement."""
 
 CERTIFICATE_ROW = RowKind("own-certificate", packed(SignedCertificate), RowPolicy.DATA)
 """The stored row that holds the latest certificate that was delivered to this node."""
@@ -117,6 +126,8 @@ class Trust:
         self._revoked: dict[NodeId, set[RevokedSerial]] = {}
         """The revoked certificates of each operator. No entry is ever removed."""
         self.revoked_tokens = RevokedTokens()
+        self._stored_keys: set[Record] = set()
+        """The successions and retirements that have a row in the store."""
         self._certificates: dict[NodeId, Certificate] = {}
         """The latest certificate of each node, which was valid when the node presented it."""
         self._excluded: dict[NodeId, str] = {}
@@ -139,12 +150,12 @@ class Trust:
         if self.policy.open:
             return
         try:
-            self._remember(node, self._valid_certificate(sealed, node, now))
+            self._remember(node, self._current_certificate(sealed, node, now))
         except ProtocolError as error:
             shown = self._certificate_for(node, sealed)
             for renewal in self.replacements(node):
                 offered = decode_certificate(renewal)
-                is_valid = not invalid_reason(offered, now, self._revoked)
+                is_valid = not self._invalid_reason(offered, now)
                 if (
                     is_valid
                     and shown
@@ -169,13 +180,18 @@ class Trust:
         Raises:
             ProtocolError: It is not authentic, is revoked, or is not valid at `now`.
         """
-        return self._valid_certificate(sealed, decode_certificate(sealed).node, now)
+        return self._current_certificate(sealed, decode_certificate(sealed).node, now)
 
-    def refusal(self, statement: Statement, now: Instant) -> str:
+    def refusal(self, statement: Statement, now: Instant, record: Record | None = None) -> str:
         """Return the error code for rejecting a correctly signed statement, or "" to accept it.
 
         As a side effect, the certificate in an accepted presence is recorded for its author.
+
+        Args:
+            record: The statement's signed form, by which the retirement of a key may keep it.
         """
+        if self.policy.keys.bars(statement, record):
+            return RETIRED
         try:
             self._check(statement, now)
         except MeshError as error:
@@ -190,11 +206,20 @@ class Trust:
         if self.policy.open:
             return None
         if node == self._me and self.policy.certificate is not None:
-            return NodeId(decode_certificate(self.policy.certificate).operator)
+            return self.identity_of(decode_certificate(self.policy.certificate).operator)
         known = self._certificates.get(node)
-        return (
-            NodeId(known.operator) if known is not None and not self.distrust_reason(node) else None
-        )
+        if known is None or self.distrust_reason(node):
+            return None
+        return self.identity_of(known.operator)
+
+    def identity_of(self, key: str) -> NodeId:
+        """Return the id that stands for the operator of a key, whichever of its keys that is."""
+        return self.policy.keys.identity(key)
+
+    def own_successions(self) -> tuple[Record, ...]:
+        """Return the successions that connect the keys of this node's operator."""
+        keys = self.policy.keys
+        return tuple(keys.successions(self.operator_of(self._me) or "")) if keys.joined else ()
 
     def distrust_reason(self, node: NodeId) -> str:
         """Return the error code if a node's known certificate is expired or revoked, or else "".
@@ -202,7 +227,7 @@ class Trust:
         A node goes on trusting itself after its own has expired, so that its work continues.
         """
         code = self._excluded.get(node, "")
-        return "" if node == self._me and code == "certificate-expired" else code
+        return "" if node == self._me and code in ("certificate-expired", RETIRED) else code
 
     def is_revoked(self, node: NodeId) -> bool:
         """Return whether the latest known certificate of a node, which may be this one, is revoked.
@@ -214,7 +239,7 @@ class Trust:
 
     def is_token_revoked(self, operator: NodeId, token: str) -> bool:
         """Return whether an operator has revoked the access token with the id `token`."""
-        return (operator, token) in self.revoked_tokens
+        return any((key, token) in self.revoked_tokens for key in self.policy.keys.of(operator))
 
     def certificate_seen(self, node: NodeId) -> Certificate | None:
         """Return a node's known certificate, or the expired one for which it was just refused."""
@@ -261,6 +286,9 @@ class Trust:
                 self._certificates.pop(node, None)
                 self._excluded.pop(node, None)
             case Started(rows=rows):
+                stored = [record for _, record in KEY_ROW.read(rows)]
+                self._stored_keys.update(stored)
+                self.learn_keys(stored)
                 if self.policy.certificate is not None:
                     self._restore(decode_certificate(self.policy.certificate), rows)
                 return self._review(now)
@@ -280,6 +308,8 @@ class Trust:
                 self.revoked_tokens.add(author, revocation)
             case StatementAccepted(author=author, body=CertificateOffer() as offer):
                 self.offers.setdefault(offer.node, {})[author] = offer.certificate
+            case StatementAccepted(body=Succession() | KeyRetirement()):
+                return [*self._store_keys(), *self._review(now)]
             case StatementAccepted(author=author, body=Presence(certificate=sealed)):
                 sealed = self._certificate_for(author, sealed)
                 if sealed is not None and author != self._me:
@@ -291,10 +321,37 @@ class Trust:
     def _on_revoked(
         self, operator: NodeId, body: Revocations | CertificateRevocation, now: Instant
     ) -> list[Effect]:
-        self._revoked.setdefault(operator, set()).update(entries_of(body))
+        self._add_revoked(operator, entries_of(body))
         node = body.node if isinstance(body, CertificateRevocation) else None
         # A start replays every revocation, and a review reads every certificate.
         return self._review(now) if node is None or node in self._certificates else []
+
+    def _add_revoked(self, author: NodeId, entries: Collection[RevokedSerial]) -> None:
+        """Record revocations for all keys of their operator, since a new key keeps the serials.
+
+        An entry that names no node stays with its key, as a merged operator may have that number.
+        """
+        self._revoked.setdefault(author, set()).update(entries)
+        named = [each for each in entries if each.holder != ANY_HOLDER]
+        for key in self.policy.keys.of(author):
+            self._revoked.setdefault(key, set()).update(named)
+
+    def learn_keys(self, records: Iterable[Record]) -> None:
+        """Apply the valid successions and retirements among some records, and ignore the others.
+
+        They are stored, and nodes are excluded, when gossip reports them as accepted.
+        """
+        policy = self.policy.with_keys(records, self._verifier)
+        if policy is not self.policy:
+            self.policy = policy
+            for author, entries in sorted(self._revoked.items()):
+                self._add_revoked(author, entries)
+
+    def _store_keys(self) -> list[Effect]:
+        new = [each for each in self.policy.keys.statements if each not in self._stored_keys]
+        self._stored_keys.update(new)
+        rows = [Persist(KEY_ROW.prefix + digest_of(e).hex(), msgpack.encode(e)) for e in new]
+        return [*rows, Note(KEYS_CHANGED, {"statements": len(self._stored_keys)})] if new else []
 
     def next_deadline(self) -> Instant | None:
         if self._next_expiry is None or self._steady is None:
@@ -334,7 +391,7 @@ class Trust:
         effects: list[Effect] = []
         steady = now if self._steady is None else self._steady.earliest(now)
         for node, certificate in sorted(self._certificates.items()):
-            code = invalid_reason(certificate, steady, self._revoked)
+            code = self._invalid_reason(certificate, steady)
             if code in ("", "certificate-not-yet") or node in self._excluded:
                 continue
             self._excluded[node] = code
@@ -373,6 +430,20 @@ class Trust:
         certificate = verify_certificate(sealed, node, self.policy, self._verifier)
         return self._require_valid(certificate, now)
 
+    def _current_certificate(
+        self, sealed: SignedCertificate | None, node: NodeId, now: Instant
+    ) -> Certificate:
+        """Do what `_valid_certificate` does, and also refuse the certificate of a retired key."""
+        certificate = self._valid_certificate(sealed, node, now)
+        if certificate.operator in self.policy.keys.retired:
+            message = f"certificate {certificate.serial} of {node} was signed by a retired key"
+            raise ProtocolError(RETIRED, f"{message}; ask for: meshd operator recertify")
+        return certificate
+
+    def _invalid_reason(self, certificate: Certificate, now: Instant) -> str:
+        is_retired = certificate.operator in self.policy.keys.retired
+        return invalid_reason(certificate, now, self._revoked) or (RETIRED if is_retired else "")
+
     def _require_valid(self, certificate: Certificate, now: Instant) -> Certificate:
         code = invalid_reason(certificate, now, self._revoked)
         if code == "certificate-expired":
@@ -410,23 +481,29 @@ class Trust:
         elif isinstance(body, Revocations | CertificateRevocation | TokenRevocation):
             self._check_revocation(author, body)
         elif isinstance(body, CertificateOffer):
-            offered = verify_certificate(body.certificate, body.node, self.policy, self._verifier)
-            if offered.operator != author:
-                raise ProtocolError("not-trusted", f"{author} offers a certificate of another")
+            self._check_offer(author, body)
+        elif isinstance(body, Succession | KeyRetirement):
+            trusted = [each.id for each in self.policy.operators]
+            self.policy.keys.check(statement, trusted, self._verifier)
         elif self.policy.open or (
             isinstance(statement, CarriedStatement) and self.policy.trusts(author)
         ):
             return
         elif isinstance(body, Presence):
-            certificate = self._valid_certificate(body.certificate, author, now)
+            certificate = self._current_certificate(body.certificate, author, now)
             if certificate.site != body.site and author not in self.policy.adopted:
                 message = f"{author} says it is {body.site!r}, and is certified as "
                 raise ProtocolError("site-mismatch", message + repr(certificate.site))
             self._remember(author, certificate)
         elif author not in self._certificates:
             raise ProtocolError(UNKNOWN, f"{author} has not shown its certificate")
-        elif code := invalid_reason(self._certificates[author], now, self._revoked):
+        elif code := self._invalid_reason(self._certificates[author], now):
             raise ProtocolError(code, f"the certificate of {author} is not valid")
+
+    def _check_offer(self, author: NodeId, offer: CertificateOffer) -> None:
+        offered = verify_certificate(offer.certificate, offer.node, self.policy, self._verifier)
+        if offered.operator != author:
+            raise ProtocolError("not-trusted", f"{author} offers a certificate of another")
 
     def _check_revocation(
         self, author: NodeId, body: Revocations | CertificateRevocation | TokenRevocation
@@ -455,11 +532,10 @@ class Trust:
         if self.policy.open:
             return
         certificate = self._embedded_certificate(schedule.certificate, schedule.node, now)
+        entitled = (schedule.node, *self.policy.keys.of(certificate.operator))
         if author in self.policy.adopted and schedule.node in self.policy.adopted:
             self._embedded_certificate(None, author, now)
-        elif (
-            author not in (schedule.node, certificate.operator) or certificate.site != schedule.site
-        ):
+        elif author not in entitled or certificate.site != schedule.site:
             message = f"only {schedule.node} itself or its operator may plan its outages"
             raise ProtocolError("not-entitled", message)
 
@@ -478,12 +554,13 @@ class Trust:
         if self.policy.open:
             return SkyAuthority()
         if self.policy.trusts(author):
-            return SkyAuthority(author)
+            return SkyAuthority(self.identity_of(author))
         certificate = self._valid_certificate(sealed, author, issued_at)
+        operator = self.identity_of(certificate.operator)
         if ELEMENTS in certificate.roles:
-            return SkyAuthority(certificate.operator)
-        if certificate.site and self.policy.owner_of(certificate.site) == certificate.operator:
-            return SkyAuthority(certificate.operator, certificate.site)
+            return SkyAuthority(operator)
+        if certificate.site and self.policy.owner_of(certificate.site) == operator:
+            return SkyAuthority(operator, certificate.site)
         message = f"{author} may not publish versions of the sky without the role {ELEMENTS!r}"
         raise ProtocolError("not-entitled", message)
 
@@ -508,7 +585,7 @@ class Trust:
             certificate = self._embedded_certificate(orbit.certificate, author, now)
             entitled = certificate.site == orbit.name or ELEMENTS in certificate.roles
             operator = NodeId(certificate.operator) if entitled else None
-        if operator is None or operator != self.policy.owner_of(orbit.name):
+        if operator is None or self.identity_of(operator) != self.policy.owner_of(orbit.name):
             message = f"{author} is not authorised to publish elements for {orbit.name}"
             raise ProtocolError("not-entitled", message)
 

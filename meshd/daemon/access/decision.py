@@ -94,6 +94,8 @@ class AccessPolicy:
     """Whether any libp2p client that knows a job's full id may read its status and results."""
     token_obstacle: str = ""
     """The reason why the daemon can accept no token at all, or "" if it can."""
+    retired_keys: Collection[str] = ()
+    """The keys of operators whose tokens no longer count."""
 
 
 def decide(query: AccessQuery, policy: AccessPolicy, now: Instant) -> None:
@@ -193,6 +195,9 @@ def _check_token(principal: Principal, policy: AccessPolicy) -> None:
             f"operator, or start this one with --accept-tokens {capability.operator}"
         )
         raise MeshError("bad-capability", message)
+    elif capability.operator in policy.retired_keys:
+        message = f"the key that signed the capability {capability.id} was retired"
+        raise MeshError("capability-revoked", f"{message}; ask the operator for a new one")
     elif policy.is_revoked(capability.operator, capability.id):
         message = f"the capability {capability.id} was revoked; ask the operator for a new one"
         raise MeshError("capability-revoked", message)

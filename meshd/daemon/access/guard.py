@@ -53,17 +53,23 @@ class AccessGuard:
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
-        trust = context.node.trust
-        self._policy = AccessPolicy(
-            token_issuers(context.config, trust.policy),
-            trust.is_token_revoked,
-            context.config.accepts_remote_jobs,
-            context.config.public_jobs,
-            _token_obstacle(trust.policy),
-        )
         self._locks: WeakValueDictionary[Hashable, trio.Lock] = WeakValueDictionary()
         self.ready = trio.Event()
         """An event that is set once the daemon has restored its revocations and its work."""
+
+    @property
+    def _policy(self) -> AccessPolicy:
+        """The rules of access, which change when an operator's key is replaced or retired."""
+        config = self._context.config
+        trust = self._context.node.trust
+        return AccessPolicy(
+            token_issuers(config, trust.policy),
+            trust.is_token_revoked,
+            config.accepts_remote_jobs,
+            config.public_jobs,
+            _token_obstacle(trust.policy),
+            trust.policy.keys.retired,
+        )
 
     def authenticate(self, token: str, client: NodeId | None = None) -> None:
         """Make the current task act for the bearer of a token, which may be empty.
@@ -78,9 +84,10 @@ class AccessGuard:
         current_principal.set(Principal(client=client))
         current_submitter.set(Submitter(client or "api"))
         if token and not trust.policy.open:
-            capability = Capability.read(token, tuple(each.id for each in trust.policy.operators))
+            keys = (key for each in trust.policy.operators for key in trust.policy.keys.of(each.id))
+            capability = Capability.read(token, tuple(keys))
             # Another operator must not be able to issue a successor to one of our users' tokens.
-            is_ours = capability.operator == trust.operator_of(self._context.me)
+            is_ours = trust.identity_of(capability.operator) == trust.operator_of(self._context.me)
             user = capability.user if is_ours else capability.id
             current_principal.set(Principal(capability.rights, capability, user, client))
             current_submitter.set(Submitter(client or "api", capability.id, user))

@@ -74,6 +74,7 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "GET /v1/mail",
         "GET /v1/disk",
         "GET /v1/blobs",
+        "GET /v1/records",
         "GET /v1/certificates",
         "GET /v1/certificates/{node}/services",
         "GET /v1/outages",

@@ -35,9 +35,10 @@ class CertificatesApi:
         """List the certificates of the known nodes, and the state of each renewal."""
         nodes = {*self._trust.certificates, *self._renewals.held, *self._trust.offers}
         rows = map(self._row, sorted(nodes))
+        policy = self._trust.policy
         return CertificateList(
             now=format_time(self._context.clock.now()),
-            operators=[operator.id for operator in self._trust.policy.operators],
+            operators=[key for each in policy.operators for key in policy.keys.of(each.id)],
             revoked={operator: list(serials) for operator, serials in self._trust.revoked.items()},
             certificates=sorted(rows, key=lambda row: row.name),
             revocations={each: self._revocations(each) for each in self._trust.revoked},

@@ -6,11 +6,13 @@ import msgspec
 
 from meshd.core import BootstrapAddressChanged, RecordsLoaded
 from meshd.core.roster import StatementEntry, decode_entry
+from meshd.core.trust.operator_keys import keys_behind
 from meshd.core.trust.revoked_certificates import entries_of
 from meshd.daemon.api.schema import (
     BootstrapAnswer,
     BootstrapNode,
     BootstrapRequest,
+    RecordList,
     RecordsAnswer,
     RecordsRequest,
 )
@@ -30,6 +32,7 @@ from protocols.fixed_texts import describe_later_record
 from protocols.outage import OutageSchedule
 from protocols.record import Orbit, Record, verify
 from protocols.sky import SkyManifest
+from protocols.succession import KeyRetirement, Succession
 
 ANSWER_S = 10.0
 """Timeout for the node's gossip state to include the records that a client has loaded."""
@@ -42,6 +45,8 @@ _LOADABLE = (
     Orbit,
     SkyManifest,
     OutageSchedule,
+    Succession,
+    KeyRetirement,
 )
 """The kinds of statement that a client may load."""
 
@@ -55,6 +60,13 @@ class RecordsApi:
         self._context = context
         self._node = context.node
         self._driver = context.driver
+
+    def list_records(self) -> RecordList:
+        """List the statements in force that an operator's key has signed or certified."""
+        policy = self._node.trust.policy
+        entries = self._node.gossip.tables().statements.all()
+        chosen = (each for each in entries if any(map(policy.trusts, keys_behind(each.statement))))
+        return RecordList([msgspec.msgpack.encode(each.record) for each in chosen])
 
     async def load(self, request: RecordsRequest) -> RecordsAnswer:
         """Add operator-signed records to this node's gossip, as if a neighbour had sent them.
@@ -129,11 +141,11 @@ class RecordsApi:
         except msgspec.DecodeError as error:
             raise InputError("bad-record", f"a record cannot be read: {error}") from None
         if not isinstance(entry.statement.body, _LOADABLE):
-            message = "only revocations, offers, changes of the sky and outages can be loaded"
+            message = "only statements about trust, the sky and outages can be loaded"
             raise InputError("bad-record", message)
         verify(entry.record, entry.statement, self._context.verifier)
         now = self._context.clock.now()
-        code = self._node.trust.refusal(entry.statement, now)
+        code = self._node.trust.refusal(entry.statement, now, entry.record)
         if code:
             author, kind = entry.key
             raise MeshError(code, f"no node would accept the {kind} of {author}")

@@ -14,7 +14,7 @@ import msgspec
 from meshd.base.intake.documents import (
     format_toml,
 )
-from meshd.core.trust.certificates import seal, verify_certificate
+from meshd.core.trust.certificates import reissued, seal, verify_certificate
 from meshd.core.trust.policy import Operator, TrustPolicy
 from meshd.core.trust.revoked_certificates import (
     NOTHING_KNOWN,
@@ -34,7 +34,7 @@ from protocols.certificate import (
     decode_certificate,
 )
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
-from protocols.record import Body, Record, Statement, sign
+from protocols.record import Body, Record, Signer, Statement, sign
 from protocols.types import Duration, Instant, NodeId
 
 KEY = "operator.key"
@@ -127,6 +127,11 @@ class CertificateAuthority:
     @property
     def id(self) -> NodeId:
         return self._identity.node_id
+
+    @property
+    def signer(self) -> Signer:
+        """The function that signs with the operator's key."""
+        return self._identity.sign
 
     @classmethod
     def init(
@@ -249,6 +254,17 @@ class CertificateAuthority:
         certificates = tuple(sorted(book.values(), key=lambda each: each.issued_at or 0))
         if certificates != self.book.certificates:
             self._keep(msgspec.structs.replace(self.book, certificates=certificates))
+
+    def reissue(self, certificates: Iterable[Certificate]) -> list[SignedCertificate]:
+        """Sign verified certificates of the operator's former keys again, after recording them."""
+        plain = [reissued(each, self.id) for each in certificates]
+        book = {issued.revocation: issued for issued in self.book.certificates}
+        for new in plain:
+            terms = (new.site, new.roles, new.not_before, new.not_after)
+            issued = IssuedCertificate(new.serial, new.node, *terms, issued_at=new.issued_at)
+            book[issued.revocation] = issued
+        self._keep(msgspec.structs.replace(self.book, certificates=tuple(book.values())))
+        return [seal(each, self._identity.sign) for each in plain]
 
     def renew(self, serials: Mapping[int, Duration], begin: Instant) -> list[SignedCertificate]:
         """Sign renewals, which keep the serial number, node, site and roles of their certificates.

@@ -32,6 +32,8 @@ class IssuedToken(msgspec.Struct, frozen=True):
     """The time at which the token expires, or None if it never does or that is unknown."""
     revoked: bool = False
     """Whether a daemon has confirmed the token's revocation."""
+    key: str = ""
+    """The id of the operator's key that signed the token, or "" if that was not recorded."""
 
     def state(self, now: Instant) -> str:
         """Return "revoked", "expired" or "issued"."""

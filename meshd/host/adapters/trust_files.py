@@ -6,7 +6,7 @@ import base64
 import binascii
 import os
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,12 +19,15 @@ from meshd.base.intake.documents import (
 )
 from meshd.base.intake.key_faults import KeyFault, KeyPath
 from meshd.core.trust.certificates import supersedes
+from meshd.core.trust.operator_keys import KEY_ROW
 from meshd.core.trust.policy import OPERATORS_MAX, Operator, TrustPolicy
 from meshd.host.adapters.address import parse_node_id
 from meshd.host.adapters.atomic_file import unwritable_error, write_atomically
+from meshd.host.adapters.identity import verify
 from meshd.host.adapters.user_files import read_user_settings
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import InputError, MeshError, ProtocolError
+from protocols.record import Record
 from protocols.types import NodeId
 
 MOVED = "moved.cert"
@@ -42,6 +45,12 @@ ALLOWED = "allowed-nodes.toml"
 ADOPTED = "adopted.toml"
 """Name of the file from `meshd operator adopt`, which a daemon reads if it is in its home."""
 
+OPERATOR_KEYS = "operator-keys.toml"
+"""Name of the file in which a daemon keeps the successions and retirements of operators' keys.
+
+A start needs them before it opens the store, and they must outlast a lost store or a restore.
+"""
+
 HEAD = "meshd certificate"
 """The first line of a certificate file, which identifies the file type."""
 
@@ -52,9 +61,15 @@ class _Operator(msgspec.Struct, forbid_unknown_fields=True):
     satellites: tuple[str, ...] = ("*",)
 
 
+class _KeyStatement(msgspec.Struct, forbid_unknown_fields=True):
+    record: str
+    """A `Record` in MessagePack, encoded as base64."""
+
+
 class _TrustFile(msgspec.Struct, forbid_unknown_fields=True):
     operator: tuple[_Operator, ...] = ()
     allow: tuple[str, ...] = ()
+    key: tuple[_KeyStatement, ...] = ()
 
 
 class _AdoptionFile(msgspec.Struct, forbid_unknown_fields=True):
@@ -126,8 +141,10 @@ def parse_trust(texts: Mapping[str, str]) -> TrustPolicy:
     """
     operators: dict[NodeId, Operator] = {}
     allow: dict[NodeId, None] = {}
+    records: list[Record] = []
     for path, text in texts.items():
         file = _parse_file(path, text)
+        records += _records_in(path, file)
         if not (file.operator or file.allow):
             message = f"{path} names no operator and allows no node"
             raise InputError("bad-trust", f"{message}; meshd operator init writes such a file")
@@ -140,7 +157,44 @@ def parse_trust(texts: Mapping[str, str]) -> TrustPolicy:
             f"the trust files name {len(operators)} operators; at most {OPERATORS_MAX} are allowed"
         )
         raise InputError("bad-trust", message)
-    return TrustPolicy(tuple(operators.values()), tuple(allow))
+    return TrustPolicy(tuple(operators.values()), tuple(allow)).with_keys(records, verify)
+
+
+def read_key_statements(path: Path) -> list[Record]:
+    """Return the unverified successions and retirements in a trust file, which need not exist.
+
+    Raises:
+        InputError: "bad-trust" or "unreadable-file".
+    """
+    if not path.exists():
+        return []
+    return _records_in(str(path), _parse_file(str(path), read_user_settings(path)))
+
+
+def _records_in(path: str, file: _TrustFile) -> list[Record]:
+    try:
+        return [KEY_ROW.decode(base64.b64decode(each.record)) for each in file.key]
+    except (ValueError, msgspec.DecodeError) as error:
+        message = f"{path} has a damaged [[key]] table: {error}; restore the file from a backup"
+        raise InputError("bad-trust", message) from None
+
+
+def key_statements_text(records: Iterable[Record]) -> str:
+    """Format successions and retirements as tables that can be appended to a trust file."""
+    texts = (base64.b64encode(msgspec.msgpack.encode(each)).decode() for each in records)
+    return format_toml({"key": [{"record": text} for text in texts]})
+
+
+def save_home_keys(policy: TrustPolicy, home: Path) -> None:
+    """Add a policy's statements to the file `OPERATOR_KEYS` of a home, if it lacks any."""
+    known = read_key_statements(home / OPERATOR_KEYS)
+    if new := [record for record in policy.keys.summary() if record not in known]:
+        write_atomically(home / OPERATOR_KEYS, key_statements_text([*known, *new]).encode(), 0o644)
+
+
+def with_home_keys(policy: TrustPolicy, home: Path) -> TrustPolicy:
+    """Return a policy with the statements in the file `OPERATOR_KEYS` of a home."""
+    return policy.with_keys(read_key_statements(home / OPERATOR_KEYS), verify)
 
 
 def _parse_file(path: str, text: str) -> _TrustFile:

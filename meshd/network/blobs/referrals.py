@@ -248,7 +248,8 @@ class Referrals:
         member = self._cluster.directory.members.get(node)
         if member is not None and member.presence.certificate is not None:
             with suppress(ProtocolError):
-                return decode_certificate(member.presence.certificate).operator
+                key = decode_certificate(member.presence.certificate).operator
+                return self._cluster.identity_of(key)
         return None
 
 

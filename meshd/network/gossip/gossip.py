@@ -82,6 +82,7 @@ from protocols.record import (
     verify,
 )
 from protocols.sky import SKY_TTL_NS, VERSIONS_MAX, SkyHoldings, SkyManifest
+from protocols.succession import KeyRetirement, Succession
 from protocols.tag import tag_of
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -257,10 +258,16 @@ class Gossip:
         self._manifests.restore(rows)
         entries, outdated = self._saved.restore(rows, now)
         self._rows += outdated
-        records = tuple(entry.record for entry in entries)
+        records = (*self._trust.policy.keys.statements, *(entry.record for entry in entries))
         self._is_restoring = True
         effects = [*self._reserve(), *self._receive(self._me, Records(records), now)]
         self._is_restoring = False
+        for entry in entries:  # A revocation is final, even if a retirement does not keep it.
+            is_revocation = isinstance(
+                entry.statement.body, Revocations | CertificateRevocation | TokenRevocation
+            )
+            if is_revocation and self._trust.policy.keys.bars(entry.statement, entry.record):
+                effects.append(_accepted_signal(entry.statement))
         for operator, dropped in self._saved.dropped_entries(entries).items():
             if self._trust.policy.trusts(operator):
                 effects.append(StatementAccepted(operator, dropped, now))
@@ -421,7 +428,7 @@ class Gossip:
         if statement.issued_at >= self._manifests.first_at:
             return []
         verify(entry.record, statement, self._verifier)
-        return [] if self._refusal(statement, now) else self._on_own_manifest(entry, known, now)
+        return [] if self._refusal(entry, now) else self._on_own_manifest(entry, known, now)
 
     def _renew(self, now: Instant) -> list[Effect]:
         """Republish this node's statements that have passed half their time to live."""
@@ -537,7 +544,7 @@ class Gossip:
             return rejection
         if known is None and len(self._table) >= TABLE_MAX:
             return [Note("gossip-table-full", {"author": statement.author, "max": TABLE_MAX})]
-        code = self._refusal(statement, now)
+        code = self._refusal(entry, now)
         if code:
             return self._pending.refuse(code, PendingStatement(node, entry, hops), now)
         if isinstance(statement.body, self._scope.kinds):
@@ -555,15 +562,16 @@ class Gossip:
         if isinstance(statement.body, TokenRevocation) and entry.expired(now):
             # This node's clock may be wrong, so it keeps a tombstone, which it does not spread.
             is_known = self._trust.revoked_tokens.covers(statement.author, statement.body)
-            return [] if is_known or self._refusal(statement, now) else self._on_stored(entry, now)
+            return [] if is_known or self._refusal(entry, now) else self._on_stored(entry, now)
         if statement.issued_at <= now + FUTURE_MAX_NS:
             return [] if entry.expired(now) else None
         if statement.issued_at > now + FUTURE_MAX_NS + REFUSED_NS:
             self._pending.postpone(entry, now)
         return [Note("record-from-future", {"author": statement.author, "via": via})]
 
-    def _refusal(self, statement: Statement, now: Instant) -> str:
-        return self._trust.refusal(statement, now) or self._manifests.refusal(statement)
+    def _refusal(self, entry: StatementEntry, now: Instant) -> str:
+        code = self._trust.refusal(entry.statement, now, entry.record)
+        return code or self._manifests.refusal(entry.statement, self._trust.policy.keys)
 
     def _on_known(
         self, node: NodeId, entry: StatementEntry, known: StatementEntry, now: Instant, hops: int
@@ -634,6 +642,9 @@ class Gossip:
             self._rows += self._saved.evict_tombstones(self._trust.revoked_tokens, now)
         elif isinstance(body, Revocations | CertificateRevocation):
             effects += self._drop_manifests(author, body, entry.statement.issued_at)
+        elif isinstance(body, Succession | KeyRetirement):
+            self._trust.learn_keys((entry.record,))  # The rest of the batch may depend on it.
+            self._pending.forget_refused()
         self._rows += self._saved.keep(entry, neighbour=author in self._peers)
         return effects
 
@@ -643,7 +654,7 @@ class Gossip:
         """Discard the manifests of the sky whose certificates an operator has just revoked."""
         if not self._manifests.tags:
             return []
-        for revoked in self._manifests.drop_revoked(operator, body):
+        for revoked in self._manifests.drop_revoked(self._trust.policy.keys.of(operator), body):
             self._rows += self._saved.forget(revoked)
         return [SkyStatementAccepted(operator, body, issued_at)]
 

@@ -62,6 +62,10 @@ class PendingStatements:
             self._refused, entry.tag, (entry.statement.sequence, now + REFUSED_NS), REFUSED_MAX
         )
 
+    def forget_refused(self) -> None:
+        """Have all rejected statements requested again, because the trusted keys have changed."""
+        self._refused.clear()
+
     def has(self, tag: int, sequence: int, now: Instant) -> bool:
         """Return whether requesting an announced statement is pointless.
 

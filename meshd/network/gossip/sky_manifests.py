@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry
 from meshd.core.rows import RowKind, RowPolicy, decode_time
+from meshd.core.trust.operator_keys import OperatorKeys
 from meshd.core.trust.revoked_certificates import entries_of, is_covered
 from meshd.network.gossip.table import StatementTable
 from protocols.certificate import (
@@ -56,7 +57,7 @@ class SkyManifests:
             else []
         )
 
-    def refusal(self, statement: Statement) -> str:
+    def refusal(self, statement: Statement, keys: OperatorKeys) -> str:
         """Return the error code for rejecting a manifest that `Trust` accepts, else "".
 
         `Trust` learns of a revocation only after the whole batch in which it arrived.
@@ -65,17 +66,17 @@ class SkyManifests:
             return ""
         if statement.ttl_ns < SKY_TTL_NS:
             return "bad-time"
-        return "certificate-revoked" if self._is_revoked(statement) else ""
+        return "certificate-revoked" if self._is_revoked(statement, keys) else ""
 
     def drop_revoked(
-        self, operator: NodeId, body: Revocations | CertificateRevocation
+        self, keys: tuple[NodeId, ...], body: Revocations | CertificateRevocation
     ) -> list[StatementEntry]:
-        """Remove and return the manifests whose certificates an operator's statement revokes."""
+        """Remove and return the manifests whose certificates the operator with `keys` revokes."""
         revoked = [
             entry
             for entry in self._table.received(self.tags)
             if (certificate := _certificate_in(entry.statement))
-            and certificate.operator == operator
+            and certificate.operator in keys
             and _revokes(body, certificate)
         ]
         for entry in revoked:
@@ -83,7 +84,7 @@ class SkyManifests:
             del self.tags[entry.tag]
         return revoked
 
-    def _is_revoked(self, statement: Statement) -> bool:
+    def _is_revoked(self, statement: Statement, keys: OperatorKeys) -> bool:
         certificate = _certificate_in(statement)
         if certificate is None:
             return False
@@ -91,7 +92,8 @@ class SkyManifests:
             CertificateRevocation(node, certificate.serial) for node in (certificate.node, None)
         )
         kinds = (KINDS[Revocations], *map(kind_of, bodies))
-        entries = (self._table.get(tag_of(certificate.operator, kind)) for kind in kinds)
+        authors = keys.of(certificate.operator)
+        entries = (self._table.get(tag_of(key, kind)) for key in authors for kind in kinds)
         return any(_revokes(entry.statement.body, certificate) for entry in entries if entry)
 
 

@@ -187,8 +187,13 @@ class CertificateRenewals:
             return []
         if message.issued_at not in (None, held.certificate.issued_at):  # 0.11.0 sends none.
             return []
+        if message.code == "not-trusted" and self._has_other_keys(held.certificate.operator):
+            return []  # The packet has overtaken the gossip of the succession, so it is retried.
         held.code = message.code
         return [] if message.code else self._set_delivered(held, now, is_delivered=True)
+
+    def _has_other_keys(self, key: NodeId) -> bool:
+        return len(self._trust.policy.keys.of(key)) > 1
 
     # --- the renewals that this node delivers -----------------------------------------------------
 

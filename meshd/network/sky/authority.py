@@ -33,9 +33,10 @@ def may_change(operator: str, only_site: str, site: str, policy: TrustPolicy) ->
     """
     if policy.open:
         return True
+    operator = policy.keys.identity(operator)
     if only_site not in ("", site) or policy.owner_of(site) != operator:
         return False
-    others = (each for each in policy.operators if each.id != operator)
+    others = (each for each in policy.operators if not policy.is_same_operator(each.id, operator))
     patterns = (pattern for each in others for pattern in each.satellites)
     return not any(fnmatchcase(fold(site), _folded(pattern)) for pattern in patterns)
 

@@ -65,7 +65,8 @@ def as_written(context: RequestContext, spec: JobSpec) -> JobSpec:
     own = default_operator(context)
     if not own or placement.spread == "operators":
         return spec
-    written = {own: "", "": ANY_OPERATOR}.get(placement.operator, placement.operator)
+    operator = context.node.trust.identity_of(placement.operator)
+    written = {own: "", "": ANY_OPERATOR}.get(operator, operator)
     return replace(spec, placement=replace(placement, operator=written))
 
 
@@ -82,12 +83,13 @@ def check_own_nodes(context: RequestContext, nodes: Iterable[NodeId], advice: st
 
 
 def trusted_operator(name: str, policy: TrustPolicy) -> NodeId:
-    """Return the id of the trusted operator with this name, or this id in base58.
+    """Return the id of the trusted operator with this name, or with this key in base58.
 
     Raises:
         NotFound: "unknown-operator" unless exactly one trusted operator matches.
     """
-    ids = {each.id for each in policy.operators if name in (each.name, each.id)}
+    keys = policy.keys
+    ids = {keys.identity(e.id) for e in policy.operators if name in (e.name, *keys.of(e.id))}
     if len(ids) != 1:
         known = ", ".join(each.name or each.id for each in policy.operators) or "none"
         message = f"no operator {name!r} is trusted here; trusted operators: {known}"

@@ -18,7 +18,7 @@ OTHER_OPERATOR = "other-operator"
 
 def trusts_others(policy: TrustPolicy) -> bool:
     """Return whether a node trusts several operators, and so shares its mesh with others."""
-    return any(each.id != policy.operators[0].id for each in policy.operators)
+    return len({policy.keys.identity(each.id) for each in policy.operators}) > 1
 
 
 class Ownership:
@@ -42,7 +42,9 @@ class Ownership:
         if not trusts_others(trust.policy):
             return None
         certificate = trust.certificates.get(home or self._me)
-        return NodeId(certificate.operator) if certificate else recorded or home or self._me
+        return self._trust.identity_of(
+            certificate.operator if certificate else recorded or home or self._me
+        )
 
     def has_say(self, node: NodeId, home: NodeId | None, recorded: NodeId | None = None) -> bool:
         """Return whether a request at `node` counts for the work of `home`. See `owner`."""
@@ -53,7 +55,7 @@ class Ownership:
 
         The node must belong to the job's owner, or to an operator that its placement allows.
         """
-        is_allowed = row.spec.placement.operator in ("", self.owner(node))
+        is_allowed = self._trust.identity_of(row.spec.placement.operator) in ("", self.owner(node))
         return is_allowed or self.has_say(node, row.home, row.owner)
 
     def is_stranger(self, node: NodeId, home: NodeId, recorded: NodeId | None = None) -> bool:

@@ -23,6 +23,7 @@ from protocols.types import Instant, JobId
 from sim.drivers.heap.file_client import FileClient
 from sim.drivers.heap.history_clients import HistoryClients
 from sim.drivers.heap.job_client import JobClient
+from sim.drivers.heap.key_operator import KeyOperator
 from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.drivers.heap.packet_worlds import (
     PacketWorld,
@@ -161,6 +162,7 @@ class NodeMesh:
             Post: self._post,
             **self.job_client.table,
             **self._operator.table,
+            **KeyOperator(self.world).table,
             **self._services.table,
             Publish: self.file_client.perform,
             Standing: self.file_client.perform,

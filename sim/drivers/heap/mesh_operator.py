@@ -25,11 +25,10 @@ from protocols.certificate import (
     SignedCertificate,
     decode_certificate,
 )
-from protocols.record import Record, Signer, Statement, sign
+from protocols.record import Record, Statement, sign
 from protocols.types import HOUR, NodeId
 from sim.drivers.operator_requests import post_requests
 from sim.engine.host import Host
-from sim.engine.identity import signer_of
 from sim.scenario.actions import Bootstrap, Drain, Readmit, Renew, Revoke, Undrain
 from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import as_names
@@ -92,6 +91,7 @@ class MeshOperator:
             if host.config.trust.certificate is None:
                 raise ScenarioError("only certified nodes can be renewed: set node.operators")
             renewal = world.authorities.renewal(self._latest(host), world.now, lifetime_ns)
+            world.authorities.latest[host.id] = renewal.certificate
             world.inject(world.host(action.source), renewal)
 
     def _readmit(self, action: Readmit) -> None:
@@ -102,6 +102,7 @@ class MeshOperator:
                 raise ScenarioError("only certified nodes can be readmitted: set node.operators")
             wanted = world.authorities.reissue(self._latest(host), world.now, lifetime_ns)
             self._reissued.setdefault(host.name, []).append(wanted.certificate)
+            world.authorities.latest[host.id] = wanted.certificate
             if host.name in world.revoked:
                 world.revoked.remove(host.name)
                 world.readmitted.add(host.name)
@@ -110,15 +111,14 @@ class MeshOperator:
             self._sequence += 1
             statement = Statement(authority, self._sequence, world.now, REVOCATIONS_TTL_NS, offer)
             world.inject(world.host(action.source), wanted)
-            record = sign(statement, self._key(authority))
+            record = sign(statement, world.authorities.signer(authority))
             world.inject(world.host(action.source), RecordsLoaded((record,)))
 
     def _latest(self, host: Host) -> TrustPolicy:
         """Return a host's trust policy with the latest certificate that was issued for it."""
-        reissued = self._reissued.get(host.name)
-        return (
-            replace(host.config.trust, certificate=reissued[-1]) if reissued else host.config.trust
-        )
+        policy = host.config.trust
+        latest = self._world.authorities.latest.get(host.id, policy.certificate)
+        return replace(policy, certificate=latest)
 
     def _revoke(self, action: Revoke) -> None:
         world = self._world
@@ -143,7 +143,8 @@ class MeshOperator:
         """Load all revocations at the first trusted node, merged with those that it knows."""
         for host in self._trusted_hosts()[:1]:
             records: list[Record] = []
-            for authority, own in self._revoked.items():
+            for first, own in self._revoked.items():
+                authority = self._world.authorities.present_key(first)
                 records += self._sign(authority, own, host.running.gossip.revocations(authority))
             self._world.inject(host, RecordsLoaded(tuple(records)))
 
@@ -167,12 +168,7 @@ class MeshOperator:
         body = merged_list(own, known)
         listed = Statement(authority, self._sequence, world.now, REVOCATIONS_TTL_NS, body)
         statements = [*certificate_statements(authority, own, known), listed]
-        return tuple(sign(each, self._key(authority)) for each in statements)
-
-    def _key(self, authority: NodeId) -> Signer:
-        world = self._world
-        name = f"operator-{world.authorities.ids.index(authority)}"
-        return signer_of(world.options.signatures, world.seed, name, authority)
+        return tuple(sign(each, world.authorities.signer(authority)) for each in statements)
 
 
 def merged_list(own: list[CertificateRevocation], known: KnownRevocations) -> Revocations:

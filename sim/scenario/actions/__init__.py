@@ -59,9 +59,14 @@ from sim.scenario.actions.faults import RecordLie as RecordLie
 from sim.scenario.actions.operations import (
     Bootstrap,
     Drain,
+    KeyAction,
+    MergeOperators,
     PublishSky,
     Readmit,
+    Recertify,
     Renew,
+    ReplaceKey,
+    RetireKeys,
     Revoke,
     Start,
     Undrain,
@@ -117,9 +122,11 @@ __all__ = [
     "FlipBit",
     "Heal",
     "Infer",
+    "KeyAction",
     "Kill",
     "MapCalls",
     "Mend",
+    "MergeOperators",
     "OpenStream",
     "Outage",
     "Partition",
@@ -130,15 +137,18 @@ __all__ = [
     "PublishSky",
     "Readmit",
     "Reboot",
+    "Recertify",
     "Recover",
     "RegionalAction",
     "Relieve",
     "Remove",
     "Renew",
+    "ReplaceKey",
     "Restart",
     "Restore",
     "RestoreBackup",
     "Resume",
+    "RetireKeys",
     "Retry",
     "RevertResidentAction",
     "Revoke",
@@ -198,6 +208,10 @@ Action: TypeAlias = (
     | Wipe
     | Renew
     | Readmit
+    | ReplaceKey
+    | MergeOperators
+    | Recertify
+    | RetireKeys
     | Revoke
     | Drain
     | Undrain

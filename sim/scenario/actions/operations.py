@@ -108,6 +108,35 @@ class Revoke(NodeAction, frozen=True, kw_only=True, tag="revoke"):
     """
 
 
+class KeyAction(TimedAction, frozen=True, kw_only=True):
+    """Base class of the actions on the keys of an operator. The scenario needs `node.operators`."""
+
+    source: str = msgspec.field(name="from")
+    """The node at which the command runs, for the operator of that node. It must be running."""
+
+
+class ReplaceKey(KeyAction, frozen=True, kw_only=True, tag="replace-key"):
+    """An action that gives an operator a new key, as `meshd operator replace` does."""
+
+
+class MergeOperators(KeyAction, frozen=True, kw_only=True, tag="merge-operators"):
+    """An action that hands an operator's nodes to another, as `meshd operator merge` does."""
+
+    destination: str = msgspec.field(name="to")
+    """A node of the operator that takes them over, and that has consented."""
+
+
+class Recertify(KeyAction, frozen=True, kw_only=True, tag="recertify"):
+    """An action that delivers the certificates of a new key, as `meshd operator recertify` does."""
+
+
+class RetireKeys(KeyAction, frozen=True, kw_only=True, tag="retire-keys"):
+    """An action that ends an operator's former keys, as `meshd operator retire` does."""
+
+    force: bool = False
+    """Whether to go on if a node has not confirmed its new certificate, which is else an error."""
+
+
 class Drain(TemporaryNodeAction, frozen=True, kw_only=True, tag="drain"):
     """An action that makes nodes hand back their work and accept none, as `meshd drain` does."""
 

@@ -59,6 +59,7 @@ _REQUESTS = {
         "GET /v1/mail",
         "GET /v1/disk",
         "GET /v1/blobs",
+        "GET /v1/records",
         "GET /v1/certificates",
         "GET /v1/certificates/{node}/services",
         "GET /v1/outages",

@@ -171,7 +171,7 @@ def test_a_later_minor_version_links_with_this_one() -> None:
     harness = NeighboursHarness(A)
     harness.neighbours.handle(LinkUp(L1, B, True), BEGIN)
     fields = ["hello", VERSION, B, "", "", "", False, BEGIN, BEGIN, None, ["bye", "x"]]
-    fields += [None, "more", 7]
+    fields += [None, None, "more", 7]
     frame = msgspec.msgpack.encode(fields)
     effects = harness.neighbours.handle(FrameReceived(L1, frame), BEGIN)
     assert effects == [LinkReady(L1, B, True, 0)]

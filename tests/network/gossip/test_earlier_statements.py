@@ -8,7 +8,12 @@ from __future__ import annotations
 import pytest
 
 from meshd.core import RecordsLoaded
-from protocols.certificate import CertificateRevocation, Revocations, TokenRevocation
+from protocols.certificate import (
+    CertificateOffer,
+    CertificateRevocation,
+    Revocations,
+    TokenRevocation,
+)
 from protocols.health import HealthReport
 from protocols.outage import OutageSchedule
 from protocols.record import (
@@ -29,6 +34,7 @@ from protocols.record import (
     sign,
 )
 from protocols.sky import SKY_TTL_NS, SkyHoldings, SkyManifest
+from protocols.succession import KeyRetirement, Succession
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, NodeId
 from sim.engine.identity import modelled_signer
@@ -55,8 +61,9 @@ def bodies(me: NodeId) -> list[Body]:
 
 
 def test_every_kind_has_an_example() -> None:
-    """Digests leave out beacons, and only operators sign revocations."""
+    """Digests leave out beacons, and only operators sign the other exempt kinds."""
     exempt = {Beacon, Revocations, CertificateRevocation, TokenRevocation}
+    exempt |= {CertificateOffer, Succession, KeyRetirement}
     assert set(map(type, bodies(A))) == set(KINDS) - exempt
 
 

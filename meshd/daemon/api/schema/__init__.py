@@ -97,6 +97,7 @@ from meshd.daemon.api.schema.routes import (
     NodePosition,
     PredictedContact,
     PredictedContacts,
+    RecordList,
     RecordsAnswer,
     RecordsRequest,
     RegionAnswer,

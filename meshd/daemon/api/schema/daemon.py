@@ -95,6 +95,10 @@ class OperatorInfo(msgspec.Struct):
     """The operator's human-readable name."""
     satellites: list[str]
     """Name patterns of the satellites that belong to the operator, such as `ONE-*`."""
+    keys: list[str] = []
+    """Ids of the operator's keys that are in use, which are several after a succession."""
+    retired_keys: list[str] = []
+    """Ids of the operator's keys that are retired."""
 
 
 class CertificateInfo(msgspec.Struct):

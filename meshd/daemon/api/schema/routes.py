@@ -199,6 +199,13 @@ class RecordsRequest(Request, frozen=True):
     """The signed records, each encoded as MessagePack and then as base64."""
 
 
+class RecordList(msgspec.Struct):
+    """The statements that a daemon holds, and that an operator's key has signed or certified."""
+
+    records: list[bytes]
+    """The records, each in MessagePack, encoded as base64."""
+
+
 class RecordsAnswer(msgspec.Struct):
     """Confirmation that signed records were accepted for gossip."""
 

@@ -18,7 +18,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.split import CHILD_SHARDS_MAX
 from meshd.scheduler.placement.broker import NODES_MAX, ResourceBroker
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.constraints import operator_of, regions_of
+from meshd.scheduler.placement.constraints import belongs_to, regions_of
 from meshd.scheduler.placement.estimates import claimed_ns
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.request import Lot, expected_bytes
@@ -78,9 +78,7 @@ class ChildSizer:
         if job.being_placed or job.rows_held() or any(w.limits.checkpoint_s for w in spec.works):
             return True
         anywhere = replace(spec.placement, region=None, sunlit=False)
-        if anywhere.operator == operator_of(
-            self.broker.transfer_costs.cluster, self.me
-        ):  # Every host has this operator.
+        if belongs_to(cluster, self.me, anywhere.operator):  # Every host has this operator.
             anywhere = replace(anywhere, operator="")
         if self.broker.rule or anywhere != PlacementSpec() or spec.accelerator:
             return True
@@ -147,11 +145,8 @@ class ChildSizer:
     def _neighbourhood(self, spec: JobSpec, now: Instant) -> list[Candidate]:
         near = self.loads.candidates(spec.kind, self.me, now, NODES_MAX)
         if operator := spec.placement.operator:
-            return [
-                each
-                for each in near
-                if operator_of(self.broker.transfer_costs.cluster, each.node) == operator
-            ]
+            cluster = self.broker.transfer_costs.cluster
+            return [each for each in near if belongs_to(cluster, each.node, operator)]
         return near
 
     def _moving_ns(self, job: ActiveJob, towards: NodeId, now: Instant) -> Duration:

@@ -10,7 +10,7 @@ from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.states import JobRow
-from meshd.scheduler.placement.constraints import operator_of, refuses_our_work
+from meshd.scheduler.placement.constraints import belongs_to, refuses_our_work
 from meshd.scheduler.placement.replicas import stays_in_contact
 from protocols.bounds import GUARDIANS_MAX
 from protocols.types import Instant, NodeId
@@ -30,7 +30,7 @@ class GuardianNeeds(NamedTuple):
 
     def admits(self, cluster: Cluster, node: NodeId) -> bool:
         """Return whether a node meets the conditions, according to its presence."""
-        if self.operator and node != self.home and operator_of(cluster, node) != self.operator:
+        if self.operator and node != self.home and not belongs_to(cluster, node, self.operator):
             return False
         return node == self.home or not refuses_our_work(cluster, node)
 

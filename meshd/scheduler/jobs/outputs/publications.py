@@ -355,7 +355,7 @@ class Publications(DeadlineReporter):
         own = ownership.owner(self._me)
         if own is None:
             return False
-        if request.owner not in (None, own):
+        if request.owner is not None and self._cluster.identity_of(request.owner) != own:
             return True
         earlier = self.unsettled.get((ShardOutputs(request.job, request.result, self._me), 0))
         files = earlier.files if earlier and leader in earlier.guardians else ()
