@@ -31,6 +31,7 @@ from sim.scenario.actions import (
     Recover,
     RegionalAction,
     Restart,
+    Revoke,
     Send,
     Serve,
     Settled,
@@ -245,7 +246,7 @@ def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -
     changes: dict[str, object] = {}
     for field, key in (("source", "from"), ("destination", "to"), ("sink", "to")):
         name = getattr(action, field, None)
-        if isinstance(name, str) and (name or not isinstance(action, StopModel)):
+        if isinstance(name, str) and (name or not isinstance(action, StopModel | Revoke)):
             changes[field] = select_nodes(known, name, f"{where}.{key}")[0]
     if ends := link_ends(action):
         changes["between"] = tuple(

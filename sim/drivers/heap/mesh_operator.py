@@ -137,11 +137,13 @@ class MeshOperator:
             if action.stale_after:
                 delay_ns = parse_duration(action.stale_after)
                 world.call_after(delay_ns, self._publish_stale, certificate.operator)
-        self._publish()
+        self._publish(action.source)
 
-    def _publish(self) -> None:
-        """Load all revocations at the first trusted node, merged with those that it knows."""
-        for host in self._trusted_hosts()[:1]:
+    def _publish(self, source: str = "") -> None:
+        """Load all revocations at a node or the first trusted one, with those that it knows."""
+        if source and self._world.host(source).node is None:
+            raise ScenarioError(f"{source} is down, so no revocation can be loaded there")
+        for host in [self._world.host(source)] if source else self._trusted_hosts()[:1]:
             records: list[Record] = []
             for first, own in self._revoked.items():
                 authority = self._world.authorities.present_key(first)

@@ -97,11 +97,13 @@ class Readmit(NodeAction, frozen=True, kw_only=True, tag="readmit"):
 class Revoke(NodeAction, frozen=True, kw_only=True, tag="revoke"):
     """An action with which operators revoke the certificates of the selected nodes.
 
-    The revocation is loaded at the first other node that is running, and spreads by gossip.
+    The revocation is loaded at the node `from`, and spreads by gossip.
 
     The scenario needs `node.operators`.
     """
 
+    source: str = msgspec.field(name="from", default="")
+    """The node at which it is loaded. By default, that is the first other one that is running."""
     stale_after: str = ""
     """Time after which an older copy of the operator's folder replaces the revocation list with one
     that lacks these nodes. By default that never happens.
