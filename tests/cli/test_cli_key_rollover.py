@@ -8,16 +8,21 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from meshd.cli import rollover
+from meshd.client import Mesh
 from meshd.client.connection import Client
+from meshd.examples import DIGITS
 from meshd.host.adapters.certificate_authority import KEY, CertificateAuthority
 from meshd.host.adapters.key_rollover import keys_of, replace_key
 from protocols.errors import MeshError
 from protocols.features import V11, V12
 from tests.cli.conftest import WITHIN_S, CommandRun, meshd, up
 from tests.patience import until
+from tests.released.diary_program import add_to_diary
+from tests.released.project_of_four_kinds import one_image, write_project
 
 
 class Fleet:
@@ -115,6 +120,30 @@ def test_a_node_that_is_away_follows_a_replacement(fleet: Fleet, tmp_path: Path)
     assert fleet.operator("acme", "ground", "recertify", "--wait", "0s").code == 0
     fleet.await_key("ground", "acme")
     fleet.await_link("ground", "away")
+
+
+@pytest.mark.long
+def test_work_of_every_kind_outlasts_its_key(fleet: Fleet, tmp_path: Path) -> None:
+    fleet.add("ground", "acme", "--allow-command")
+    fleet.add("frozen", "acme", "--allow-command", "--bootstrap", fleet.addresses["ground"])
+    fleet.await_link("ground", "frozen")
+    ground = Mesh(tmp_path / "ground")
+    (project := tmp_path / "project").mkdir()
+    ground.apply(write_project(project))
+    assert add_to_diary(ground, b"before") == b"before"
+    assert ground.ask_service("ledger", "before")["text"] == "before\n"
+
+    assert fleet.operator("acme", "ground", "replace", "--wait", "85s").code == 0
+    assert fleet.operator("acme", "ground", "retire").code == 0
+    fleet.await_key("frozen", "acme")
+    assert add_to_diary(ground, b" after") == b"before after"
+    assert ground.ask_service("ledger", "after")["text"] == "before\nafter\n"
+    (answer,) = ground.infer("digits", one_image())
+    assert answer.outputs["label"][0] == np.load(DIGITS / "labels.npy")[0]
+    Mesh(tmp_path / "frozen").publish("notes/1", b"after")
+    result = next(ground.follow("shout", tmp_path / "results"))
+    assert Path(result["path"]).read_bytes() == b"AFTER"
+    assert not ground.diff(project)["changed"]
 
 
 @pytest.mark.long

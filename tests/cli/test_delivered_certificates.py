@@ -137,6 +137,8 @@ def test_the_previous_release_relays_an_offer_and_is_named_if_it_is_the_target(a
     signed = acme.run("sign", "old", "--wait", "60s")
     assert "upgrade old" in signed.err and "old has refused the certificate" in signed.err
     assert "renewed" in acme.run("renew", "old", "--lifetime", "400d", "--wait", "60s").out
+    refused = acme.run("replace")
+    assert refused.code and "the release on old knows only the old key" in refused.err
     assert acme.run("revoke", "far").code == 0
     until(lambda: len(acme.mesh["relay"].nodes()) == 3, WITHIN_S)
     signed = acme.run("sign", "far", "--wait", "85s")
