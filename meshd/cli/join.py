@@ -151,8 +151,9 @@ def _check_nobody_is_lost(
     if names:
         raise MeshError(
             "would-leave-mesh",
-            f"the token is for another mesh, so joining would cut this node off from {names}; join "
-            "with a new --home to be in both, or add --leave-mesh to give those nodes up",
+            f"the token is for another mesh, so joining would cut this node off from {names}; "
+            "unite the two meshes with `meshd operator merge`, join with a new --home to be in "
+            "both, or add --leave-mesh to give those nodes up",
         )
 
 
