@@ -72,7 +72,7 @@ def test_the_station_a_certificate_and_the_key_are_replaced_under_a_running_prog
         mesh.do("revoke", nodes=REVOKED, source=STATION)
         mesh.run_for("12h")
         assert REVOKED not in reachable(mesh)
-        mesh.do("readmit", nodes=REVOKED, source=STATION)
+        mesh.readmit(STATION, REVOKED)
         mesh.run_for("4h")
         assert answering(mesh, REVOKED, OTHER) == {REVOKED, OTHER}
 

@@ -103,6 +103,7 @@ class BlockingMesh:
     flip_bit = _blocking(ExperimentMesh.flip_bit)
     random_faults = _blocking(ExperimentMesh.random_faults)
     renew = _blocking(ExperimentMesh.renew)
+    readmit = _blocking(ExperimentMesh.readmit)
     send = _blocking(ExperimentMesh.send)
     ping = _blocking(ExperimentMesh.ping)
     post = _blocking(ExperimentMesh.post)
