@@ -21,8 +21,12 @@ Engine.
 RETRY_S = 0.002
 """Delay before a termination that could not be raised safely is retried."""
 
-_FRAGILE_MODULES = (__name__, "sim.drivers.programs.guest_loop")
-"""The modules whose calls must finish, because a run could not be closed and saved otherwise."""
+_FRAGILE_CODE = (
+    __name__,
+    "sim.drivers.programs.guest_loop",
+    "sim.drivers.heap.discrete_event.NodeMesh.add_applications",
+)
+"""The modules and functions whose calls must finish, or a run could not be closed and saved."""
 
 
 class Terminated(KeyboardInterrupt):
@@ -114,10 +118,11 @@ class _Termination:
 
 def _can_interrupt(frame: FrameType | None) -> bool:
     """Return whether a signal handler may raise an exception in the frame that it interrupts."""
-    modules = {str(each.f_globals.get("__name__")) for each, _ in traceback.walk_stack(frame)}
-    if not modules.isdisjoint(_FRAGILE_MODULES):
+    frames = (each for each, _ in traceback.walk_stack(frame))
+    callers = [f"{each.f_globals.get('__name__')}.{each.f_code.co_qualname}" for each in frames]
+    if any(name.startswith(_FRAGILE_CODE) for name in callers):
         return False
-    is_in_trio = any(name.startswith("trio.") for name in modules)
+    is_in_trio = any(name.startswith("trio.") for name in callers)
     return not (is_in_trio and sys.modules["trio"].lowlevel.currently_ki_protected())
 
 

@@ -26,10 +26,12 @@ class SignalsWhenFreed:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("function", ["reschedule", "deadline_to_sleep_time", "task_exited"])
+@pytest.mark.parametrize(
+    "function", ["reschedule", "deadline_to_sleep_time", "task_exited", "HostContexts.__init__"]
+)
 def test_a_signal_within_trio_ends_the_run_and_leaves_trio_usable(function: str) -> None:
     def on_call(frame: FrameType, event: str, argument: object) -> None:
-        if event == "call" and frame.f_code.co_name == function:
+        if event == "call" and function in (frame.f_code.co_name, frame.f_code.co_qualname):
             sys.setprofile(None)
             signal.raise_signal(signal.SIGTERM)
 
