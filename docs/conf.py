@@ -3,8 +3,6 @@
 Fonts are the reader's own, and search and diagrams run in the page, so the site works offline.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pygments.lexers.special import TextLexer

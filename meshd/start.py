@@ -1,7 +1,5 @@
 """The entry points of `meshd` and `meshsim`, which handle Ctrl-C even during slow imports."""
 
-from __future__ import annotations
-
 import sys
 from importlib import import_module
 

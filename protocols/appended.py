@@ -4,8 +4,6 @@ Such a field is omitted while it is None, so a message that does not use it has 
 that release.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import msgspec

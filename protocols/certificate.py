@@ -5,8 +5,6 @@ a certificate by publishing a `CertificateRevocation` through gossip, and an acc
 publishing a `TokenRevocation`. Releases up to 0.6.0 read a list of `Revocations` instead.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec

@@ -3,8 +3,6 @@
 The coordinator polls, and the child's host only answers. Every request can therefore be repeated.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec

@@ -5,8 +5,6 @@ SHA-256 hash, written in base32 (`bafkrei...`). The text is the multibase prefix
 encoding of <version 1><codec 0x55 raw><multihash 0x12 sha2-256><length 32><digest>.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from base64 import b32encode

@@ -5,8 +5,6 @@ An encrypted packet has the same fields as any other, so relays of every release
 MAC, so a destination that cannot decrypt always rejects the packet instead of delivering it.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace

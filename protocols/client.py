@@ -10,8 +10,6 @@ A client opens a new stream for each request, and the daemon sends one response 
 Any request may be preceded by a `Permit`, and may be answered with a `Failure`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec

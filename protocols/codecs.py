@@ -1,7 +1,5 @@
 """The msgpack codecs of the wire protocol, one for each channel that carries messages."""
 
-from __future__ import annotations
-
 from typing import Any, TypeAlias
 
 import msgspec

@@ -4,8 +4,6 @@ Each message is preceded by its length as a four-byte big-endian integer. Model 
 framing, because its messages can be much larger than a link frame.
 """
 
-from __future__ import annotations
-
 from protocols.errors import ProtocolError
 
 _LENGTH_BYTES = 4

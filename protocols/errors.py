@@ -2,8 +2,6 @@
 unknown name.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -7,8 +7,6 @@ The same port carries the messages by which the outputs of jobs are published. T
 with the feature "v5".
 """
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar, Literal, TypeAlias
 
 import msgspec

@@ -8,8 +8,6 @@ This release also sends the blob in `Finished.blob`, and the sequence number and
 the `detail` of an error, so the next one needs only the headings of tails.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Literal

@@ -10,8 +10,6 @@ contain similar numbers of statements. Two nodes whose marks in a range have the
 2^63) hold the same statements in that range.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, repeat
 from typing import Annotated

@@ -75,8 +75,6 @@ last reply with a `sleep_ns` of 0, and a sleeping leader answers with a heartbea
 be older than an election, so the leader must not take it as proof that it still leads.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """The report in which a node lists its problems for the ground."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -6,8 +6,6 @@ The job's sink fetches the output directly from the holder. A lease is identifie
 epoch), where the epoch is a fencing token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Annotated, TypeAlias

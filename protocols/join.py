@@ -6,8 +6,6 @@ itself is never sent. `Join` carries an HMAC of the node's id under the secret, 
 message can have only that same node certified.
 """
 
-from __future__ import annotations
-
 import hmac
 from typing import Annotated, TypeAlias
 

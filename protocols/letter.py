@@ -4,8 +4,6 @@ The sender retransmits a letter until it is acknowledged or expires, and the rec
 disk until an application has read it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Annotated, TypeAlias
 

@@ -1,7 +1,5 @@
 """The messages that open, monitor and close a link between two neighbouring nodes."""
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar
 
 import msgspec

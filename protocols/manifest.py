@@ -10,8 +10,6 @@ lists the CID and size of each part:
 Parts and manifests are ordinary blobs, so nodes of every release can store and transfer them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

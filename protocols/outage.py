@@ -1,7 +1,5 @@
 """The gossip statement in which a node, or its operator, announces the node's planned outages."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

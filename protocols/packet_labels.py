@@ -1,7 +1,5 @@
 """The labels that keep apart the packet ids of the senders within one node."""
 
-from __future__ import annotations
-
 from enum import StrEnum, unique
 
 

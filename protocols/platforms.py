@@ -7,8 +7,6 @@ platform is named as in the OCI specification, such as "linux/amd64", and advert
 matching an image is a comparison of names in every release.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 

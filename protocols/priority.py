@@ -1,7 +1,5 @@
 """The traffic classes that decide the order in which queued frames are sent on a link."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

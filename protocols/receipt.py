@@ -3,8 +3,6 @@
 A batch of receipts can share one signature, over the root of a Merkle tree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
 from hashlib import sha256

@@ -4,8 +4,6 @@ A signature covers the statement's bytes exactly as they were received. Statemen
 re-encoded, so a node can verify and forward fields that it does not understand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, TypeAlias
 

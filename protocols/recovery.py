@@ -5,8 +5,6 @@ and the nodes of its operator. If the job has a `placement.operator`, the restor
 state only from nodes of that operator or of the job's own.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """Messages that carry a user's cancellation or removal of a job to other nodes (port "job")."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec

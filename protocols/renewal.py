@@ -5,8 +5,6 @@ it differs only in its validity period and has a later `not_after`. The node tha
 operator sends it to the port `node.certificate` of its node.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import msgspec

@@ -4,8 +4,6 @@ A reservation travels and is stored beside the specification, in an appended fie
 without that field, such as a job that release 0.4.0 has stored, reserves nothing.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import UNSET, Meta

@@ -4,8 +4,6 @@ A program is identified by its name and its origin, the node that has started it
 user gives a `ResidentOrder` with a higher stamp, and a member follows the highest that it has seen.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Annotated, Literal, TypeAlias
 

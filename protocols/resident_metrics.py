@@ -1,7 +1,5 @@
 """The metrics of a resident program: a few named gauges, which travel in its node's reports."""
 
-from __future__ import annotations
-
 import math
 import re
 import sys

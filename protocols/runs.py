@@ -1,7 +1,5 @@
 """Messages with which a coordinator asks about a job's runs on behalf of a user (port "job")."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

@@ -15,8 +15,6 @@ data]` entries. The dtype is in NumPy's notation (such as `<f4`), and the data i
 name "" refers to the model's first input.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, ClassVar, Literal, TypeAlias
 
 import msgspec

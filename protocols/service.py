@@ -16,8 +16,6 @@ that service. The `number` of a removal is the 7-byte BLAKE2b hash of the identi
 big-endian.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

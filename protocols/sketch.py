@@ -7,8 +7,6 @@ between corresponding sums estimates the Euclidean distance between two arrays. 
 the outputs is hashed and must match exactly.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The gossip statements by which a mesh agrees on the versions of its constellation."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

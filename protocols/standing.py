@@ -8,8 +8,6 @@ with `ResultsCollected`. All messages are idempotent, and are retransmitted unti
 An origin that has lost its record of a job, or of a member, takes it back with `StandingRecall`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec

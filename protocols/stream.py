@@ -3,8 +3,6 @@
 A stream carries reliable, ordered bytes in both directions, and unreliable datagrams alongside.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

@@ -5,8 +5,6 @@ All keys that successions connect count as one operator. Both kinds of statement
 malformed.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -5,8 +5,6 @@ statement. Both are truncated SHA-256 hashes, so finding a key with a given tag 
 attempts.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import lru_cache
 from typing import Annotated, TypeAlias

@@ -4,8 +4,6 @@ Daemons, simulated packets and simulated flows all read their limits here. A nod
 the size of its budget, so the proportions are part of the protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property, lru_cache

@@ -1,7 +1,5 @@
 """The basic types and units that all layers share: identifiers, points in time and durations."""
 
-from __future__ import annotations
-
 from typing import NewType, TypeAlias
 
 Instant: TypeAlias = int

@@ -1,7 +1,5 @@
 """The weights of shards, which are their expected run times as multiples of their stage's."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 LIGHTEST = 0.1

@@ -16,8 +16,6 @@ item floor(n × i / k).
 A lost message is not retransmitted, because the next round replaces it.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 import msgspec

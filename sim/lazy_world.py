@@ -8,8 +8,6 @@ node that has only relayed packets becomes dormant again when it has been idle f
 `docs/simulation/million.md` lists how the results can differ from a run of whole nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import ClassVar

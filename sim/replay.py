@@ -4,8 +4,6 @@ A node is deterministic: given the same events, it returns the same effects. Thi
 recorded events to a new node and reports the first effect that differs from the recording.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """The entry point of the `meshsim` command."""
 
-from __future__ import annotations
-
 from meshd.start import enter
 
 

@@ -1,7 +1,5 @@
 """The jobs of a simulated mesh: their submission, and the record of what nodes report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """What all tests may use: simulated time for trio; and no example of hypothesis races a clock."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Control groups in which a test can leave its own processes little memory or few tasks."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

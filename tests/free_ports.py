@@ -1,7 +1,5 @@
 """Finds a port for a server that must be told its address before it starts."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from random import SystemRandom

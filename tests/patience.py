@@ -4,8 +4,6 @@ A second counts while a processor is idle: then nothing works towards what is aw
 are busy it counts a tenth, so that a loop that spins for ever fails too.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A breadth-first search over all states of a model (explicit-state model checking)."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable

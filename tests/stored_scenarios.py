@@ -11,8 +11,6 @@ the seed, which decides the nodes' keys and random choices, and the planted bugs
   `tests/sim/test_campaign_findings.py`. CI runs all of them, which `tests/tidy` checks.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

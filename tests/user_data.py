@@ -1,7 +1,5 @@
 """Keeps the daemons of tests and benchmarks away from the developer's own home and operator."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -1,7 +1,5 @@
 """`AgeLimit`, which keeps a cache from growing with the age of a node that is seldom busy."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container
 from itertools import islice

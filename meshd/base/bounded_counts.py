@@ -1,7 +1,5 @@
 """Counts by label with bounded cardinality, for Prometheus counters."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 OVERFLOW_LABEL = "(other)"

@@ -1,7 +1,5 @@
 """Describes in words how two sets of named things differ."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 

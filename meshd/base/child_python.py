@@ -4,8 +4,6 @@
 would then be executed in place of our module or the standard library's.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The name and version of meshd's Python distribution, and the packages that it can do without."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -4,8 +4,6 @@ HTML pages use `html.escape` instead. `tests/tidy` checks that all text written 
 spreadsheet or XML passes through this module.
 """
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Iterable, Iterator

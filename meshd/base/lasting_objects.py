@@ -1,7 +1,5 @@
 """Hides the objects of a command's imports from the garbage collector."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Finds the places at which a program's output can be cut without breaking a line or character."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The tables that describe a mesh, both in a scenario and for `meshd local up`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, TypeAlias
 
 import msgspec

@@ -3,8 +3,6 @@
 Settings and job files use this module too, so it is in the lowest layer and has no slow imports.
 """
 
-from __future__ import annotations
-
 import difflib
 import unicodedata
 from collections.abc import Callable, Collection, Iterable, Sequence

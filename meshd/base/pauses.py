@@ -1,7 +1,5 @@
 """A timer that leaves out pauses of its own process, such as SIGSTOP or heavy swapping."""
 
-from __future__ import annotations
-
 from protocols.types import SECOND, Duration, Instant
 
 STALL_NS = SECOND // 2

@@ -1,7 +1,5 @@
 """Tells whether a user's program is a plain function, or is written for asyncio or for trio."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import sysconfig

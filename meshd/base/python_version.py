@@ -1,7 +1,5 @@
 """The version and platform of the running Python, which decide what code and wheels it can load."""
 
-from __future__ import annotations
-
 import os
 import sys
 from annotationlib import Format

@@ -1,7 +1,5 @@
 """The environment variables through which a daemon equips a resident program."""
 
-from __future__ import annotations
-
 FOLDER_VARIABLE = "MESHD_FOLDER"
 """Environment variable that names the folder in which a program keeps its own files."""
 

@@ -1,7 +1,5 @@
 """The order in which a link sends frames of different classes, in daemons and in the simulator."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

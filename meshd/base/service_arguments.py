@@ -1,7 +1,5 @@
 """Reads a service's interval, and checks that requests reach its program unchanged as arguments."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Names the environment variable by which a program knows that it runs as a shard, and where."""
 
-from __future__ import annotations
-
 NODE_VARIABLE = "MESHD_WORKER_NODE"
 """Environment variable with the name of the node that runs a command.
 

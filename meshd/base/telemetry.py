@@ -1,7 +1,5 @@
 """Turns off the usage reports that some of meshd's dependencies send to their makers."""
 
-from __future__ import annotations
-
 import os
 
 OPT_OUT_VARIABLES = ("ORT_DISABLE_TELEMETRY", "HF_HUB_DISABLE_TELEMETRY")

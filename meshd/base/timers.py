@@ -1,7 +1,5 @@
 """A heap of timers with one deadline for each key, so that waiting costs nothing."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Hashable
 

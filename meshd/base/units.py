@@ -3,8 +3,6 @@
 `docs/reference/units.md` describes the spellings. Durations and sizes are exact, without floats.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The lengths of waits: `Backoff` grows one with each retry, and `Pace` with the clock's speed."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """A timeout that expires only when progress stalls, so that it suits slow and fast machines."""
 
-from __future__ import annotations
-
 REPORT_S = 5.0
 """Interval in seconds between progress messages during a long wait."""
 

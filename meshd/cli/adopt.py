@@ -1,7 +1,5 @@
 """The `meshd operator adopt` command, which gives an operator to a mesh that has none."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Concatenates the output arrays of a model's shards into one NPZ, CSV or JSON file."""
 
-from __future__ import annotations
-
 import io
 import math
 import tempfile

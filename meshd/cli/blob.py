@@ -4,8 +4,6 @@
 interrupted fetch resumes from the bytes that are already in the store.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The `meshd completion` command, which prints the script of tab completion for a shell."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import typer

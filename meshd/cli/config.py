@@ -3,8 +3,6 @@
 Both edit `config.toml` in the daemon's home folder and preserve the comments in it.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Turns close approaches into planned outages, for `meshd conjunctions --schedule`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

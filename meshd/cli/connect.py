@@ -3,8 +3,6 @@
 `meshd bootstrap` manages the addresses that a daemon dials whenever it has no link.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """Prints and checks the results of `meshd demo --constellation spacex-odc`."""
 
-from __future__ import annotations
-
 from meshd.demo.million import MillionFacts, TracedPath
 
 

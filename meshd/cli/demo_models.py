@@ -1,7 +1,5 @@
 """Runs the demos of `meshd demo --serve` and `--chat`, and prints and checks their results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs the demo of `meshd demo --train`, and prints its results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from meshd.cli.output import format_bytes, format_duration

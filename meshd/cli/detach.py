@@ -4,8 +4,6 @@ There is no fixed startup timeout. The parent waits for as long as the child mak
 slow the machine is, and shows the child's log messages meanwhile.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

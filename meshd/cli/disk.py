@@ -1,7 +1,5 @@
 """The `meshd disk` command, which shows what uses the disk space of a daemon's home."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 from typing import Any

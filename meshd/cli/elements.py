@@ -1,7 +1,5 @@
 """The command `meshd elements`, which changes the constellation of a running mesh."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Any

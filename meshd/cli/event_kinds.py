@@ -1,7 +1,5 @@
 """Checks the kinds of events that `meshd events --only` is asked for."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The `meshd example path` command, which finds the example files of an installation."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

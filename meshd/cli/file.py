@@ -1,7 +1,5 @@
 """The `meshd file` commands, for files that a node publishes under a name as inputs of jobs."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Annotated, Any

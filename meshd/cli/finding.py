@@ -1,7 +1,5 @@
 """The result of one check by `meshd doctor`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -3,8 +3,6 @@
 A frame is the input of one inference request: a set of arrays, keyed by the model's input names.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import sys

@@ -1,7 +1,5 @@
 """The `meshd help` command, which lists every command with a line of description."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

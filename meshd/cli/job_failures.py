@@ -1,7 +1,5 @@
 """Keeps the commands that follow a job from printing one failure several times."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from meshd.cli.output import format_count

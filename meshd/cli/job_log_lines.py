@@ -1,7 +1,5 @@
 """Reassembles the lines that span several entries of a job's log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

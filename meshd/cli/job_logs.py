@@ -1,7 +1,5 @@
 """The command `meshd job logs`, which prints what a job's shards have written."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """The `meshd job ls` command, which lists jobs."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

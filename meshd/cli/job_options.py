@@ -1,7 +1,5 @@
 """The options of a job that runs once, and the decorator that gives a command grouped options."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, is_dataclass
 from functools import wraps

@@ -3,8 +3,6 @@
 The arrays from a model are concatenated and converted. All other outputs are copied byte for byte.
 """
 
-from __future__ import annotations
-
 import sys
 from base64 import b64decode
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The phrases that say what a job has reused, and when reuse works where a retry would not."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from meshd.cli.output import format_count

@@ -1,7 +1,5 @@
 """The `meshd job rm` command, which deletes ended jobs and frees their results."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

@@ -1,7 +1,5 @@
 """The `meshd job run` command, which runs a program as a job without a job file."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Standard input for commands on nodes: reads it, or says that it is not read."""
 
-from __future__ import annotations
-
 import os
 import select
 import stat

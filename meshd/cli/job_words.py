@@ -1,7 +1,5 @@
 """The phrases in which the `meshd job` commands describe shards, waits and traffic."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

@@ -3,8 +3,6 @@
 The daemon runs in a new process image, whose command line and environment do not contain the token.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 A letter is a store-and-forward message, which a daemon keeps on disk until it is delivered.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from base64 import b64encode

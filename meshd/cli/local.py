@@ -1,7 +1,5 @@
 """The `meshd local` commands, which start, disturb and remove a mesh on this machine."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

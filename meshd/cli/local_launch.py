@@ -3,8 +3,6 @@
 The imports take most of a daemon's start, and the forked daemons share their memory.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Names the nodes that a home would lose by changing its operator."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The commands for the maintenance of a running daemon: `meshd drain`, `undrain` and `restart`."""
 
-from __future__ import annotations
-
 import time
 
 from meshd.base.watchdog import Watchdog

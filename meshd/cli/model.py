@@ -1,7 +1,5 @@
 """The `meshd model` commands, which list, inspect and stop served models."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import typer

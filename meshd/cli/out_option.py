@@ -4,8 +4,6 @@ A command that writes one file declares the option as a string, because `Path` c
 "./-". If it is declared as a `Path`, as a folder is, `MeshCommand` refuses the dash.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout

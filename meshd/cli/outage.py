@@ -1,7 +1,5 @@
 """The `meshd outage` commands, which announce interruptions so that the mesh plans around them."""
 
-from __future__ import annotations
-
 import base64
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Code that all commands share: common options, exit codes, tables, file output and units."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

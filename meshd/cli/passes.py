@@ -1,7 +1,5 @@
 """The output of `meshd links --past`: a daemon's recent passes, predicted beside actual."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from meshd.cli.output import Columns, print_records

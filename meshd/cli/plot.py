@@ -3,8 +3,6 @@
 Drawing needs matplotlib, which is slow to load, so this module is imported only for `--plot`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, TypeAlias

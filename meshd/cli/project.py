@@ -1,7 +1,5 @@
 """The commands `meshd diff` and `meshd apply`, which make a mesh match a project's tables."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import Annotated, Any

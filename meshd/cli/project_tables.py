@@ -1,7 +1,5 @@
 """Lets the commands `run` and `update` read their work from a table of pyproject.toml."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Any
 

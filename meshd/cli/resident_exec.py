@@ -1,7 +1,5 @@
 """The `meshd resident exec` command, which runs a command beside a resident program."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Annotated
 

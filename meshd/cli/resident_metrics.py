@@ -1,7 +1,5 @@
 """Reads the metrics of a resident program from a command line, and writes them for tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from protocols.errors import InputError

@@ -4,8 +4,6 @@ The operator's folder may be an old copy, so the command first asks the daemon w
 and revocations the mesh has, and merges them with those of the folder.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from dataclasses import dataclass

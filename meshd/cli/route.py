@@ -4,8 +4,6 @@ A route is computed either by a daemon, or offline from a constellation or conta
 (`meshd/host/offline.py`). Both produce the same JSON, which this module formats as text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any

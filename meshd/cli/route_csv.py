@@ -1,7 +1,5 @@
 """Formats the output of `meshd route --csv` as one table for pandas, R or a spreadsheet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

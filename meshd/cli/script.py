@@ -1,7 +1,5 @@
 """The `meshd run` command, which runs a Python script with the dependencies in its header."""
 
-from __future__ import annotations
-
 import io
 import shlex
 import tokenize

@@ -1,7 +1,5 @@
 """The commands `meshd service run` and `update`, which give a service its program."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import nullcontext
 from pathlib import Path

@@ -3,8 +3,6 @@
 A service is a stateful program that runs periodically and on request. Each run is called a turn.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Annotated, Any

@@ -4,8 +4,6 @@ A daemon prepares the version and stores its blobs. This side checks and signs t
 keeps a copy, because each manifest replaces the one before it on all nodes.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `meshd standing` commands, which run a program on each new file of some nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds options of meshd that were probably meant for the program that a command runs."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Collection, Sequence

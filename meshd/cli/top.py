@@ -1,7 +1,5 @@
 """The `meshd top` command, a live full-screen view of nodes, links, jobs and programs."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """The `meshd topology` command, which measures how well a link policy connects satellites."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """A progress line for uploads and downloads."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 

@@ -1,7 +1,5 @@
 """The `meshd tunnel` commands, which carry TCP and UDP over the mesh."""
 
-from __future__ import annotations
-
 import statistics
 import time
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The `meshd unit` command, which prints a systemd unit or launchd plist for a daemon."""
 
-from __future__ import annotations
-
 import getpass
 import os
 import re

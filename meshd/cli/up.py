@@ -4,8 +4,6 @@ The daemon's settings (`meshd/host/config.py`) can be given as flags of `meshd u
 `config.toml`.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing

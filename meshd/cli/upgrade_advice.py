@@ -3,8 +3,6 @@
 They also work with a daemon of the previous release, so that they can be read before any upgrade.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `meshd usage` command, which prints a daemon's ledger of the jobs that it accepted."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, TypeAlias
 
 import typer

@@ -4,8 +4,6 @@ A daemon compares two versions by their blobs, and so can only name an archive. 
 new archives and can download the old ones.
 """
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial

@@ -3,8 +3,6 @@
 All clients of a process share one pool, so a client can be copied or pickled, and needs no closing.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import socket

@@ -1,7 +1,5 @@
 """Waits for a daemon to exit, for as long as it makes progress."""
 
-from __future__ import annotations
-
 import time
 
 from meshd.base.watchdog import Watchdog

@@ -14,8 +14,6 @@ that point, and is sent again with the partition that it asked for.
 This module imports neither Dask nor `partd`, which are optional.
 """
 
-from __future__ import annotations
-
 import operator
 import sys
 import threading

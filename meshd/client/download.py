@@ -1,7 +1,5 @@
 """Streams results, blobs and multipart files from a daemon, and verifies them on the way."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, nullcontext

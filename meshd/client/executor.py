@@ -1,7 +1,5 @@
 """`MeshExecutor`, a `concurrent.futures.Executor` whose workers run on the nodes of a mesh."""
 
-from __future__ import annotations
-
 import atexit
 import itertools
 import os

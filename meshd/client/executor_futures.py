@@ -1,7 +1,5 @@
 """The futures of an executor, which can be stopped and can be the arguments of other calls."""
 
-from __future__ import annotations
-
 import operator
 import threading
 from collections.abc import Iterable

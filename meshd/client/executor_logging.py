@@ -1,7 +1,5 @@
 """The caller's side of logging in calls: its settings go to workers, and their records return."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The calls of one `MeshExecutor.map`: their packing into spans or chunks, and their results."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import operator

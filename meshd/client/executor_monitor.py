@@ -1,7 +1,5 @@
 """The background thread of an executor, which keeps slow and periodic work away from its calls."""
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

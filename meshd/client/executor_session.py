@@ -5,8 +5,6 @@ thread runs the `ExecutorMonitor`. One lock guards the dispatcher. Futures are c
 that lock, because their callbacks may submit.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -1,7 +1,5 @@
 """Validation of the Python jobs that the client builds around a function or its requirements."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any

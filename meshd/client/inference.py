@@ -1,7 +1,5 @@
 """The client side of streaming inference: sends frames to a served model and reads its answers."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Builds the jobs that programs submit through `Mesh`."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

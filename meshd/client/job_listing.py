@@ -1,7 +1,5 @@
 """Lists the jobs of a daemon, with filters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

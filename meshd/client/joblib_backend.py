@@ -1,7 +1,5 @@
 """The joblib backend named "meshd", which runs the tasks of a `joblib.Parallel` on an executor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any

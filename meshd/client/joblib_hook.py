@@ -4,8 +4,6 @@ joblib has no entry points for backends, so one must be registered after joblib 
 module does not import joblib, which is optional and slow to load: it installs a post-import hook.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Sequence

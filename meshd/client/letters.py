@@ -1,7 +1,5 @@
 """The calls of the blocking client that send, track and receive letters."""
 
-from __future__ import annotations
-
 import logging
 from base64 import b64decode
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """The calls of the blocking client that make, list and measure links."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 

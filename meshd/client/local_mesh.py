@@ -4,8 +4,6 @@ Their homes are `local-mesh/node-1`, `local-mesh/node-2` and so on, inside the d
 share no file with a daemon that runs in the default home itself.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

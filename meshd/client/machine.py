@@ -1,7 +1,5 @@
 """The clock, ids and threads of a client, and the cancellation of calls that run in threads."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

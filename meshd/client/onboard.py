@@ -1,7 +1,5 @@
 """The calls of the blocking client that tell a program about the node on which it runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Downloads the files that a job's programs wrote to `out/`, other than `result` and `state`."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Waits for the receipt of a letter, and tells the sender what holds the letter up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Adds the wheels of a Python job's requirements to the job, for each platform that may run it."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections import defaultdict

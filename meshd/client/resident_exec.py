@@ -1,7 +1,5 @@
 """The call of the blocking client that runs a command beside a resident program, as a job."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The entry point of a resident program that is a function, on a real daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

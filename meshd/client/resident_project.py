@@ -3,8 +3,6 @@
 The function's top-level package travels with its data, under the paths that it has in the project.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

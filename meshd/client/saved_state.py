@@ -1,7 +1,5 @@
 """Keeps the request ids of a service beside its saved state, in memory or in a second file."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

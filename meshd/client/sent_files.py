@@ -4,8 +4,6 @@ A daemon knows only contents, so the paths are kept in the user's cache folder. 
 aid: a job is submitted and retried all the same if it cannot be written or read.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Starts standing jobs, and follows and saves their results."""
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import re

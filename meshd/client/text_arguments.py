@@ -3,8 +3,6 @@
 Without this, JSON would turn bytes into Base64, and a query would get their `repr`.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Mapping
 from functools import wraps

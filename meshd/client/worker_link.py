@@ -1,7 +1,5 @@
 """The client's connection to one worker: a thread that writes frames and one that reads them."""
 
-from __future__ import annotations
-
 import codecs
 import pickle
 import queue

@@ -4,8 +4,6 @@ Placement uses it to keep work near its data, and to tell a shard's node where t
 entry is a hint: the holder may have evicted the blob, so a fetch always has another source.
 """
 
-from __future__ import annotations
-
 from meshd.base.ageing import AgeLimit
 from protocols.types import Cid, NodeId
 

@@ -1,7 +1,5 @@
 """Accounting of transferred bytes by the kind of link that they cross: up, down or laser."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from itertools import pairwise
 

@@ -5,8 +5,6 @@ links that it crosses (see `forwarding/clock_offsets.py`), so a node also knows 
 node that has sent it a packet. No clock is ever adjusted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A node's knowledge of the members, the clocks and its own disk, apart from routes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from meshd.base.waits import REAL_TIME, Pace

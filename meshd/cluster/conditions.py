@@ -4,8 +4,6 @@ To add a condition, add a row to `NodeCondition`. Code that gives a node a role 
 `Cluster.obstacle`, and the manual's table is generated from these rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from enum import Enum, StrEnum

@@ -3,8 +3,6 @@
 The router keeps the `Directory` up to date, and all other machines of the node only read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 from functools import lru_cache
 from typing import NamedTuple

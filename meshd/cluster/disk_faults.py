@@ -3,8 +3,6 @@
 Clients import this module, so it imports nothing of the node.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

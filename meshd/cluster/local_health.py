@@ -6,8 +6,6 @@ lengthens its timeouts and sends less, because retransmissions and frequent load
 it down further.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from meshd.base.pauses import STALL_NS

@@ -3,8 +3,6 @@
 The index of a roster is computed once for all nodes in a process that share it.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Iterable, Mapping, MutableMapping
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ A site is only a hint. Packets are authenticated end to end, so a wrong one can 
 cannot hand it to another node.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

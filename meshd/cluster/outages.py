@@ -17,8 +17,6 @@ last contact. Its contacts end at the instant itself, and no link is forbidden a
 only a link can bring a retired node the version of the sky that takes it back.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The state of this node's own disk, as its driver last reported it."""
 
-from __future__ import annotations
-
 from meshd.core import StoreChanged
 from meshd.core.storage import STORE_FAILED
 from protocols.features import COMMIT, SICK

@@ -7,8 +7,6 @@ treats each retirement as a planned outage without an end (`outages.py`). The dr
 new plan when the version takes effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 

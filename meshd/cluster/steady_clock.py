@@ -8,8 +8,6 @@ A jump is never made up for, even if it proves to be real downtime. Data that wa
 jump would otherwise age by its length at once. Data can therefore expire late, but not early.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated
 

@@ -5,8 +5,6 @@ The tolerances differ because their users pay differently for waiting and for gi
 all listed here. Other modules only ask whether a predicted delay outlasts one of their timeouts.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

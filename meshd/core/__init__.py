@@ -20,8 +20,6 @@ Read `events.py`, `effects.py` and `signals.py` next, then `meshd/network/forwar
 is the smallest machine, and then `meshd/node/node.py`.
 """
 
-from __future__ import annotations
-
 from typing import Protocol, TypeAlias
 
 from meshd.core.archive import JobsWanted, ReadRows, RowsRead

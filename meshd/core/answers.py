@@ -1,7 +1,5 @@
 """The two ways in which a user's request can end: with a result, or with a refusal."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

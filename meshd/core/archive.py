@@ -1,7 +1,5 @@
 """The events and the effect with which a node loads the records of archived jobs from its store."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.types import JobId

@@ -1,7 +1,5 @@
 """The event by which a driver tells a node that its clock has been set."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.types import Duration

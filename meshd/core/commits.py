@@ -1,7 +1,5 @@
 """Groups the database writes of an event into one commit, and orders effects around it."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from meshd.core.effects import Persist, ReadBlob, RunShard, StopShard

@@ -1,7 +1,5 @@
 """The base class of the state machines that report when their deadline changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -4,8 +4,6 @@ A daemon and the simulator each feed a `DiskMonitor` with their commits and prob
 verdicts to the node as `StoreChanged`. All times here are real time on a monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Literal, TypeAlias
 

@@ -1,7 +1,5 @@
 """The events and signals of published files: blobs that a node keeps under a name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The record that ties a resident program's folder to its program, even if the store is lost."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocols.types import Instant, NodeId

@@ -3,8 +3,6 @@
 A daemon's worker and the simulator each measure the folder and its disk, and apply this rule.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

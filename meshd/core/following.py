@@ -1,7 +1,5 @@
 """The events, effects and signals with which a job takes the outputs of its predecessor."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import msgspec

@@ -1,7 +1,5 @@
 """The events by which a node learns of problems that it should report to the ground."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.core.effects import Note

@@ -1,7 +1,5 @@
 """The kinds of owners that hold blobs, and the events by which holds change."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

@@ -1,7 +1,5 @@
 """The requests that users make about jobs, and their results. Recordings store the tags."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import msgspec

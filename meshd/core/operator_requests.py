@@ -1,7 +1,5 @@
 """The requests about standing jobs, services, outages and drains. Recordings store the tags."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import msgspec

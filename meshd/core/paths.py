@@ -5,8 +5,6 @@ therefore asks its driver to search. The answer is an ordinary event, so a recor
 a replay does not search again.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.types import Instant, NodeId

@@ -3,8 +3,6 @@
 There is one each for the clock, the links, the key-value store, the blob store and the workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Protocol

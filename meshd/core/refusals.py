@@ -1,7 +1,5 @@
 """Counts the invalid messages that a node has rejected, for each node that wrote them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.core.effects import Note

@@ -1,7 +1,5 @@
 """The events with which a node's certificate is renewed over the mesh."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.certificate import SignedCertificate

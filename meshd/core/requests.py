@@ -1,7 +1,5 @@
 """A user's request as an event, and the node's answer to it as an effect."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """The effects, events, requests and views of resident programs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 import msgspec

@@ -4,8 +4,6 @@ Like the contact plan, a `Roster` is known in advance, identified by its digest 
 store and gossip only the statements that differ from it. All nodes in a process share one instance.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 Declaring a kind is enough for its rows to be validated at each start and in each backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum, auto

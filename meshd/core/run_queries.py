@@ -1,7 +1,5 @@
 """The events and the effect with which a node asks holders about their runs, and answers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.runs import AskRuns

@@ -1,7 +1,5 @@
 """The request about a service, its result, and the event that it causes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -5,8 +5,6 @@ do. A program may carry on after either, and exit with 0 and half of its answer.
 and the simulator therefore judge a run by the kernel's counters, and not by its exit status.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from protocols.errors import MeshError

@@ -5,8 +5,6 @@ has the table of subscribers. The driver also receives the signals that concern 
 addressed to applications.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 

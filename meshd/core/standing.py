@@ -1,7 +1,5 @@
 """The events by which a user controls the standing jobs of which this node is the origin."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.types import NodeId

@@ -1,7 +1,5 @@
 """The request that lists the services which the revocation of a node ends, and its result."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core.answers import RequestResult

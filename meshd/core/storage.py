@@ -1,7 +1,5 @@
 """Damage to stored content, and the limits that a user sets on how long data is kept."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.types import Cid, Duration, Instant

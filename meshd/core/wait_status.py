@@ -1,7 +1,5 @@
 """The descriptions of what a job and a shard wait for, as users are given them."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

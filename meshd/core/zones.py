@@ -1,7 +1,5 @@
 """The events by which a driver reads zone summaries, or supplies those that it has modelled."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.zones import Tally

@@ -1,7 +1,5 @@
 """Connects the usage ledger to a daemon's driver, and tells it who submitted each job."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist

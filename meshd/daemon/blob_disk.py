@@ -1,7 +1,5 @@
 """Performs a node's reads and writes of blobs in a thread, and reports the damage that is found."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@
 - A home with the file of `meshd operator adopt` trusts that file's operator and nodes.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

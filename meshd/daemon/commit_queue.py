@@ -1,7 +1,5 @@
 """The write-ahead order of a node's effects: rows are committed before what follows them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -5,8 +5,6 @@ within a few milliseconds. An acknowledgement that is sent alone costs its sende
 wakes its receiver, which takes more CPU time than handling the packet does.
 """
 
-from __future__ import annotations
-
 import protocols
 from meshd.core import Effect, FrameReceived, Persist, SendFrame
 from protocols.forward import Accepted, Packet

@@ -5,8 +5,6 @@ settings and the configured certificate then still agree, so neither a start scr
 site nor a rollback keeps the daemon from starting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -3,8 +3,6 @@
 `DiskMonitor` decides. The disk is probed only while it is in use, so an idle daemon never wakes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

@@ -1,7 +1,5 @@
 """Carries out a node's effects on the links, the disk and the workers of a daemon."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -6,8 +6,6 @@ once (`sky_publisher.py`). Gossip also brings single element sets, as release 0.
 An accepted update is written to disk atomically before it is applied, so it survives a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

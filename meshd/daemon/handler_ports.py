@@ -1,7 +1,5 @@
 """The interfaces that handlers need of their host, which is a real machine or a simulated one."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path

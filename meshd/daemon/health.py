@@ -1,7 +1,5 @@
 """The problems of all nodes as the control API shows them, each with advice for the operator."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter, defaultdict
 from collections.abc import Mapping

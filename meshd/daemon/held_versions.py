@@ -1,7 +1,5 @@
 """Decodes the versions of the sky that a node holds, and hands them to the daemon's planner."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Holds on blobs for the tasks of a daemon, which run outside its node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

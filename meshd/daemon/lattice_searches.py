@@ -1,7 +1,5 @@
 """Searches of a lattice, which the daemons of a process run one at a time in a worker thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
 

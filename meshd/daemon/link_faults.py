@@ -5,8 +5,6 @@ idle. Send windows, timeouts and routes depend on both. A link that has changed 
 replaced make-before-break: the node measures a second link to the same peer, and moves to it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A daemon's listen and announced addresses, kept current as the machine's addresses change."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Background tasks that detect clock steps, sleep and address changes on the daemon's machine."""
 
-from __future__ import annotations
-
 import trio
 
 from meshd.core import AddressesChanged, Note

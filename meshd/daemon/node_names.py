@@ -1,7 +1,5 @@
 """Translation between node ids and the names that users type and read."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """The interfaces and callbacks through which a daemon performs the effects of its node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import TypeAlias

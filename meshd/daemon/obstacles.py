@@ -1,7 +1,5 @@
 """Explains why a request is still waiting for another node."""
 
-from __future__ import annotations
-
 from meshd.cluster.tolerances import TRANSFER
 from meshd.daemon.context import DaemonContext
 from meshd.orbits.sky.timescale import format_time

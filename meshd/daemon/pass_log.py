@@ -4,8 +4,6 @@
 the node depends on it.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Feeds a daemon's record of passes from its node, and keeps the record across restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
 

@@ -5,8 +5,6 @@ deadlines of the node's jobs and shards. The node takes no part in this, except 
 the longer plan like any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import filterfalse
 

@@ -10,8 +10,6 @@ Versions of the sky come from peers. If no sky or plan can be built with them, t
 aside until it can. Each later version is tried together with all before it, so it can repair them.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ It prepares a `Predictor` from what the node knows, such as its outages and fail
 it in a thread. `predictions_of` alone chooses between a contact plan and a lattice.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import zlib
 from abc import ABC, abstractmethod

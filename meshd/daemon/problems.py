@@ -4,8 +4,6 @@ The problems are shown by `meshd status`, `meshd doctor` and `meshd connect`, an
 `report_problems` passes those that only the daemon can see to the node, which reports them.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A download checks each chunk as it is read in any case. It verifies the whole bl
 that it can refuse a damaged one before it has sent any of it.
 """
 
-from __future__ import annotations
-
 from protocols.types import SECOND, Cid, Duration, Instant
 
 LARGE_BYTES = 8 << 20

@@ -5,8 +5,6 @@ systemd, in a container, in a terminal and in the background. The new image load
 release and reads config.toml again.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Connects a daemon to the sandbox of its workers, and reports what that sandbox enforces."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The small JSON files in a daemon's home, and the record of those that it could not restore."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A daemon's trust settings: checking them at startup, and showing them."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

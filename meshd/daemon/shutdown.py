@@ -4,8 +4,6 @@ A daemon that stops first drains its work and announces that it is leaving the m
 then carry on at once instead of waiting for a timeout.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import trio

@@ -4,8 +4,6 @@ A daemon in a lattice knows only its neighbourhood. To learn who is at another s
 site's address, and the reply brings that node's signed presence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from inspect import isawaitable

@@ -1,7 +1,5 @@
 """Reports on a daemon's constellation: expiring orbits, starving satellites and lagging nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.base.names import some_names

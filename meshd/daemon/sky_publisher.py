@@ -6,8 +6,6 @@ late for a version. A satellite's own elements prefer that form, because any num
 can publish such records at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace

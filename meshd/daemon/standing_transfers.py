@@ -1,7 +1,5 @@
 """Predicts when a whole file arrives over a route that includes standing links."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from itertools import groupby, pairwise

@@ -1,7 +1,5 @@
 """A trio nursery that unwraps a `MeshError` from its exception group."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

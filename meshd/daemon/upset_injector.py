@@ -4,8 +4,6 @@ An output that holds arrays stays a valid file: the bit is flipped inside one of
 the computation itself had gone wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

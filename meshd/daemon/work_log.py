@@ -1,7 +1,5 @@
 """The history of shard runs that a daemon's dashboard draws as a timeline."""
 
-from __future__ import annotations
-
 from meshd.core import ReportJob, RunShard, ShardFinished
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.node_ports import WorkStep

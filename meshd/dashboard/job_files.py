@@ -4,8 +4,6 @@ Both run `meshd job` in a subprocess. Job files are therefore read exactly as on
 and no model is loaded into the daemon's process.
 """
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator

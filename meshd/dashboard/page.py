@@ -2,8 +2,6 @@
 security policy.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 from base64 import b64encode

@@ -3,8 +3,6 @@
 It waits for their links, measures a route, and runs a job during which a satellite is killed.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager

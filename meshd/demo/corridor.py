@@ -1,7 +1,5 @@
 """Chooses the few satellites of a lattice that need a real daemon to join two cities."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from meshd.orbits.lattice import Avoid, Lattice, PathFinder

@@ -1,7 +1,5 @@
 """Prepares the handwritten digits example as the demo's job, and checks the job's results."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import dataclass
 from pathlib import Path

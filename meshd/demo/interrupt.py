@@ -1,7 +1,5 @@
 """Runs a demo so that Ctrl-C stops its daemons in an orderly way."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Awaitable, Callable
 

@@ -3,8 +3,6 @@
 `FleetProbe` takes each measurement on a running fleet and returns it as a `...Facts` struct.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Callable, Iterator

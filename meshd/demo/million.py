@@ -4,8 +4,6 @@ It measures the path, runs a job on satellites beside it, kills a satellite of t
 job runs, and measures the repaired path. All other satellites exist only as formulas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ time. The service's state is a counter that each turn (one run of its program) i
 state lost in a handover would be visible.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

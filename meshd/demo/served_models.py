@@ -4,8 +4,6 @@
 language model across three satellites, and kills one of them in the middle of a response.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing

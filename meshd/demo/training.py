@@ -1,7 +1,5 @@
 """The training demo, which runs DiLoCo on 16 satellites and kills one of them halfway through."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

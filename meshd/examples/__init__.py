@@ -1,7 +1,5 @@
 """The examples that ship with meshd: classifiers for handwritten digits and for file types."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 DIGITS = Path(__file__).parent / "digits"

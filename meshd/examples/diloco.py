@@ -8,8 +8,6 @@ The paper's workers keep their Adam state between rounds. Here it starts afresh 
 that a replacement worker and a restarted script compute exactly what the originals would have.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import time

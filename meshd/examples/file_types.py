@@ -6,8 +6,6 @@ follow the package's description of its version 3 models. The tests compare the 
 with the package's own.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import json
 from collections.abc import Sequence

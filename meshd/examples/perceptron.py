@@ -3,8 +3,6 @@
 It has 64 inputs, 64 hidden units and 10 outputs. All its weights are kept in one flat array.
 """
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import TypeAlias

@@ -10,8 +10,6 @@ digits.job.toml. The model's input is `images` (uint8 [N, 64]), and its outputs 
 [N]) and `probability` (float32 [N, 10]).
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from pathlib import Path

@@ -4,8 +4,6 @@ The sources, in order of precedence, are the flags of `meshd up`, the `MESHD_*` 
 variables, `config.toml` in the daemon's home, and the defaults.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Keeps the settings that name a file in a home valid after the home has been moved or restored."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Mapping

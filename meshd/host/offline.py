@@ -5,8 +5,6 @@ predicts contacts without a daemon. The functions here use it to produce the sam
 This module loads NumPy and the compiled kernels, so import it only when a command needs it.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress

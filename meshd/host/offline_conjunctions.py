@@ -1,7 +1,5 @@
 """Reads the files of `meshd conjunctions`, and screens or assesses them without a daemon."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Finds the nodes that a home remembers, whether or not its daemon runs."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import suppress
 from pathlib import Path

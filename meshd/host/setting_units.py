@@ -1,7 +1,5 @@
 """Checks the durations among a daemon's settings, and turns its sizes and rates into numbers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Turns the orbits of a scenario into the settings of one daemon for each satellite and station."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

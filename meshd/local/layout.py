@@ -1,7 +1,5 @@
 """The members, links, hardware and clock of a local mesh, from a topology or a scenario file."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

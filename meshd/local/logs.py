@@ -1,7 +1,5 @@
 """Merges the logs of a local mesh's daemons by time, and follows them across rotations."""
 
-from __future__ import annotations
-
 import heapq
 import re
 import time

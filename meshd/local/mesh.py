@@ -1,7 +1,5 @@
 """Creates and removes the folder of a local mesh, and starts and stops its daemons."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

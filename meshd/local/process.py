@@ -1,7 +1,5 @@
 """Finds the process of a local mesh's daemon, and kills, pauses or resumes it with its workers."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import time

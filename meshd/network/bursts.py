@@ -4,8 +4,6 @@ A ground station under a million satellites loses hundreds of links at once. If 
 links and suspects after each loss, an outage would take quadratic time.
 """
 
-from __future__ import annotations
-
 from protocols.types import MILLISECOND, Instant
 
 BURST_NS = 100 * MILLISECOND

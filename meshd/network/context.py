@@ -1,7 +1,5 @@
 """The objects that the machines of one node share, which the node creates once."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.cluster.blob_holders import BlobHolders

@@ -1,7 +1,5 @@
 """Sends small messages, with lifetimes and timeouts that follow the predicted contacts."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import PayloadOffered, ReadBlob

@@ -9,8 +9,6 @@ When an awaited node returns, the rest of the backoff is skipped, subject to fla
 the wait for a later contact, if a failure had forced it and an earlier route is back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any

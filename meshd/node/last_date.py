@@ -4,8 +4,6 @@ Releases up to 0.4.0 stored none. The dates in their other rows stand in for it,
 date at the first start after an upgrade is a jump like any other, and expires nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.cluster.clocks import CORRECTION_MAX_NS

@@ -5,8 +5,6 @@ at its start, and enforces only those of operators that it trusts. The same hold
 successions and retirements of operators' keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.core.roster import StatementEntry

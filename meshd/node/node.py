@@ -7,8 +7,6 @@ To add a machine, create it in `Node.__init__`, list it in `_all_machines`, and 
 its subscriptions in `subscribers.py`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
 from random import Random

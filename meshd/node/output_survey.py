@@ -4,8 +4,6 @@ A listing is content-addressed, and a job's record has its CID. If the files tha
 shard hash to that CID, they are complete, so the listing itself is read only if a file is missing.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from hashlib import sha256

@@ -4,8 +4,6 @@ Nothing on a disk reveals that it is a backup, so its operator has to say so, as
 command. Each kind of row declares, as its `RowPolicy`, what that does with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

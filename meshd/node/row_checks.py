@@ -5,8 +5,6 @@ because a later release wrote it, or because the disk has failed. Rows with unkn
 left untouched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """Validates the rows of a store in a process that may have no node, such as that of a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from importlib import import_module

@@ -5,8 +5,6 @@ over a place. `PlanGeometry` reads them from a plan's trajectory, and `LatticeGe
 them on demand. Both use fixed grids of instants, so all nodes get the same answers.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence

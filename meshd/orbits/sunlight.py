@@ -4,8 +4,6 @@ A site's `SunlightProfile` follows from its orbit, so all nodes get the same res
 exchanging messages. The Earth's shadow is modelled as a cylinder or a cone (`shadow_margins`).
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ plan's contacts. `plan_route` and `predict_links` do the same for a constellatio
 first.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

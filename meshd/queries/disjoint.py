@@ -6,8 +6,6 @@ successive shortest paths with potentials (Suurballe 1974; Ahuja, Magnanti and O
 any pair that includes it.
 """
 
-from __future__ import annotations
-
 from heapq import heappop, heappush
 from typing import Literal, TypeAlias
 

@@ -3,8 +3,6 @@
 A job that could never start in time is refused at submission, instead of waiting for its deadline.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The links of a lattice change only at whole seconds, so a timeline is one exact 
 second.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial

@@ -4,8 +4,6 @@ Only a contact plan can tell how a packet or a file gets through by waiting for 
 paths are disjoint, and where a user's own routing rule leads.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from itertools import pairwise

@@ -6,8 +6,6 @@ module turns them into the JSON of `meshd route` and the records of the dashboar
 and a daemon give the same answers for both.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict

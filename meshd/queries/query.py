@@ -3,8 +3,6 @@
 A `Predictor` (`predictor.py`) answers a `RouteQuery`, for a command or for a daemon.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

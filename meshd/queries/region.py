@@ -3,8 +3,6 @@
 `region_coverage` answers a `RegionQuery` from a constellation and a link policy, without a daemon.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Annotated

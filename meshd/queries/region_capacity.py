@@ -3,8 +3,6 @@
 The same functions answer offline and in a daemon. They differ only in the `Fleet` that they get.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Finds the first pass over a region that is long enough for some work, beyond the contact plan."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Answers `meshd route` under a user's routing rule, by tracing a packet once or at each step."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts.plan import ContactPlan
 from meshd.queries.answer import RouteAnswer, route_of_hops
 from meshd.queries.timeline import (

@@ -1,7 +1,5 @@
 """The links of an instant that no contact plan lists: those of a lattice, and all possible ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ stretch over the best path is within a bound. It is then replaced by the path wi
 stays open longest.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import pairwise
 

@@ -16,8 +16,6 @@ A large graph is first pruned, once between each two knots of the trajectory, to
 links that a best path can use. The same error bound decides which links those are.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from bisect import bisect_right

@@ -1,7 +1,5 @@
 """The contacts that a path between two sites may use, and bounds on their lengths."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -5,8 +5,6 @@ takes half a minute, so `meshd/host/adapters/compiler.py` does it at installatio
 Each process then loads only the code that it needs.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

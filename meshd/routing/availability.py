@@ -6,8 +6,6 @@ routes, verdicts, passes, planned outages and certificates into one `Availabilit
 sinks, inputs, second copies and services acts on that, and reads no verdict itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto

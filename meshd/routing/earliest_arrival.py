@@ -10,8 +10,6 @@ A large transfer needs a contact that lasts long enough. The search takes the be
 contacts between two sites, which preserves the property.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from dataclasses import dataclass, field

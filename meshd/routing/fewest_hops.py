@@ -8,8 +8,6 @@ Forwarding keeps Dijkstra's choice. Every relay of a packet must break ties alik
 could pass it back and forth, and a mesh may contain nodes of earlier releases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.orbits.contacts.plan import ContactPlan

@@ -3,8 +3,6 @@
 The graph is cached in the plan, so it is built once for all nodes that share that plan.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

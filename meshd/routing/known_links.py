@@ -5,8 +5,6 @@ links depend only on the time, so they are cached apart from what a node has lea
 such changes, and all nodes of a simulation share them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from functools import lru_cache

@@ -9,8 +9,6 @@ Paths consist of addresses. The address of a node is its site address, such as "
 it has no site. `docs/design/million.md` explains the design.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from itertools import accumulate

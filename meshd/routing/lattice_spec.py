@@ -1,7 +1,5 @@
 """The description of a lattice that a node's configuration and its recordings hold."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 

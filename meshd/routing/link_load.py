@@ -6,8 +6,6 @@ and records the longest earlier backlog so far in the hint. A job's coordinator 
 congested the path is, including the traffic of other nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -7,8 +7,6 @@ A node that loses its last link cannot withdraw its report of it. As in OSPF's t
 (RFC 2328, section 16.1), a standing link therefore counts only while neither end denies it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ among them in a fraction of a millisecond, so these need no search of the whole 
 can use standing links. The delay to any other node is estimated from its distance.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Mapping, Set
 from functools import lru_cache

@@ -4,8 +4,6 @@ Earliest-arrival searches take an `Overlay` along with the plan. For queries tha
 `without_failures` applies the overlay to a copy of the plan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The contacts of one site of a lattice, computed a few minutes at a time."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts.plan import Contact
 from meshd.orbits.lattice import Lattice
 from meshd.routing.router import PlannedPeers

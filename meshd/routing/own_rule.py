@@ -9,8 +9,6 @@ A rule may also be a class, of which each site has an instance that can learn (`
 Nobody can foresee what those instances will choose, so predictions use the built-in routing.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

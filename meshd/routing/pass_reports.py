@@ -5,8 +5,6 @@ pass, so a pass that is late or broken changes the plan itself. Every prediction
 with an end, and every machine that sits out planned gaps sits out this one too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ As in Dynamic Source Routing (RFC 4728), a path comes from a search or from a pa
 arrived: its path in reverse leads back to its source, around whatever it had to avoid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 

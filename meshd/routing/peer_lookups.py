@@ -5,8 +5,6 @@ the reach of gossip. The node therefore pings the peer's site over the links tha
 The ping and its reply each carry their source's presence, after which either end can dial.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshd.base.waits import Backoff, Pace

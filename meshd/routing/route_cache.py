@@ -4,8 +4,6 @@
 from each node to its delay from the root.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, TypeAlias

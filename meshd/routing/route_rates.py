@@ -4,8 +4,6 @@ Sizes and timeouts are constants that suit fast links. On a *thin* route they ar
 rate instead. Rates come from the plan, and for standing links from what their ends have measured.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from itertools import pairwise

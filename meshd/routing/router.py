@@ -8,8 +8,6 @@ prediction. `route` decides a packet's next hop, `predict` gives the path betwee
 The other machines of a node do not know which of them they have.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

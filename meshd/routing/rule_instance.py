@@ -4,8 +4,6 @@ Every hook is an optional method. `RuleInstance` calls those that the class has,
 they return. The forwarder drives it on a node, and `OwnRule` does so for `meshsim grade`.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from random import Random

@@ -1,7 +1,5 @@
 """Describes a packet to a user's routing rule, and decides which packets a rule may drop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

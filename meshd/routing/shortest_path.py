@@ -5,8 +5,6 @@ all others. An `Objective` defines the cost to minimise: delay, hops or energy. 
 is the sum of the costs of its links.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

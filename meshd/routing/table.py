@@ -6,8 +6,6 @@ for each packet, because the route also depends on the packet's size and on the 
 has met.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 

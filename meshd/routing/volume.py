@@ -5,8 +5,6 @@ cut into pieces, so it fills the earliest path until a contact on it ends, and t
 the earliest path from that instant. Relays forward each piece as soon as they have it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, TypeAlias
 

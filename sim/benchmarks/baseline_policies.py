@@ -6,8 +6,6 @@ other policies are simple heuristics or models of well-known schedulers. They le
 gossip (`BeaconPolicy`) or from probes (`ProbingPolicy`).
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 

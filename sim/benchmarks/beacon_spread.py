@@ -4,8 +4,6 @@ The nodes' own code decides what a beacon says, when it is published, how far it
 long each relay holds it. Only the frames are modelled: a beacon spreads in rings of equal hops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

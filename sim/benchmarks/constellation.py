@@ -4,8 +4,6 @@ A `Layout` can replace that network. The module also assigns an access satellite
 models queueing on links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import lru_cache

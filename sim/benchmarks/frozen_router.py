@@ -1,7 +1,5 @@
 """The contact plan and the routers of the placement benchmark's network, which never changes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

@@ -5,8 +5,6 @@ of ground stations and each instant, through an otherwise idle mesh. An undelive
 having infinite delay and hop count.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence

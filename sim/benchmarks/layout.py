@@ -1,7 +1,5 @@
 """Takes the network of the placement benchmark from any constellation, frozen at one instant."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """Adapter that runs the daemon's own placement code as a policy in the placement benchmark."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any

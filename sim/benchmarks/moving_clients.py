@@ -9,8 +9,6 @@ The model ignores software overhead, link rates and queueing between clients at 
 `ClientsOutcome.busiest` shows how far ignoring that queueing is justified.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """The oracles, and the adapter for meshd's placement, in the workload with passes."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 from itertools import pairwise

@@ -5,8 +5,6 @@ and beacons only while a station sees it. `PassFleet` derives those times from t
 alone, so a mistake in meshd's router cannot hide in the simulation.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Sequence

@@ -4,8 +4,6 @@
 do. It asks a `PlacementPolicy` where to run each shard, and returns a `PolicyScore`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

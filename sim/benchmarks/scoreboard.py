@@ -1,7 +1,5 @@
 """Runs the placement policies on each workload and seed, and compares them with the oracle."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import as_completed
 from functools import partial

@@ -7,8 +7,6 @@ is no path. A paused receiver handles its messages when it resumes. Unlike meshd
 about scheduled gaps between contacts.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Sequence

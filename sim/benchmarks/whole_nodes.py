@@ -5,8 +5,6 @@ satellite gossips, routes, replicates its jobs with Raft and fetches blobs as a 
 the bytes of large files move as flows.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

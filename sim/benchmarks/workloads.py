@@ -1,7 +1,5 @@
 """Workloads of the placement benchmark, and seeded generators for their jobs and satellites."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 from random import Random

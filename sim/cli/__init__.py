@@ -3,8 +3,6 @@
 As in `meshd.cli`, a command's module is imported only when that command runs.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

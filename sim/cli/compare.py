@@ -1,7 +1,5 @@
 """`meshsim compare`: tests, metric by metric, whether runs, drivers or settings differ."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`meshsim emulate`: builds a scenario with programs from options, and runs it in the emulator."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`meshsim grade`: benchmarks a user's link policies and routing rules against built-in ones."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from itertools import combinations
 from pathlib import Path

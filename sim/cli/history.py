@@ -1,7 +1,5 @@
 """`meshsim history`: prints what clients asked and were told, and checks the promises."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """`meshsim judge`: compares shard placement with an oracle and with other systems' policies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Arguments and options that several `meshsim` commands share."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import typer

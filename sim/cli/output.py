@@ -1,7 +1,5 @@
 """Exit statuses of `meshsim`, and the functions that print its errors, warnings and verdicts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NoReturn
 

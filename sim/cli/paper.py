@@ -4,8 +4,6 @@
 published paper, and `meshsim field` compares meshd with other simulators.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Iterable

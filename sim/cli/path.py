@@ -1,7 +1,5 @@
 """`meshsim path` exports a path as a trace for emulators; `readback` checks its accuracy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Any
 

@@ -1,7 +1,5 @@
 """`meshsim plot`: regenerates the report of a run or sweep, or writes one plot to a file."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated

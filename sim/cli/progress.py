@@ -6,8 +6,6 @@ reach each instant, and scales that estimate by how long the work so far has rea
 A run with work that the model does not know, such as a script's, shows no time remaining.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`meshsim replay`: checks that a daemon's recorded events still produce the recorded effects."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Annotated, Any

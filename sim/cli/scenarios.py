@@ -1,7 +1,5 @@
 """`meshsim ls` lists the bundled scenarios; `meshsim metrics` lists the metrics of a run."""
 
-from __future__ import annotations
-
 from meshd.cli.output import print_definitions
 from sim.experiment import open_scenario
 from sim.outcomes.flows import FLOW_METRICS, TOTAL_METRICS

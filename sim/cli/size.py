@@ -1,7 +1,5 @@
 """`meshsim size`: finds the smallest fleet that completes a share of a scenario's jobs on time."""
 
-from __future__ import annotations
-
 import math
 import shlex
 import time

@@ -1,7 +1,5 @@
 """`meshsim swarm` fuzzes for invariant violations; `meshsim shrink` minimizes a failing case."""
 
-from __future__ import annotations
-
 import shlex
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`meshsim sweep`: runs one scenario with many seeds and settings, locally or on a cluster."""
 
-from __future__ import annotations
-
 import shlex
 import textwrap
 import time

@@ -1,7 +1,5 @@
 """`meshsim trace`: prints the events and effects of a run, one per line."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from typing import Annotated

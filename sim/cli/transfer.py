@@ -1,7 +1,5 @@
 """`meshsim transfer`: plans a bulk transfer over parallel paths and future contacts."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """`meshsim view`: plays back a finished run in the dashboard."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Annotated

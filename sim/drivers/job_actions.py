@@ -1,7 +1,5 @@
 """The jobs that a simulated client remembers, and the requests that it makes about them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.base.names import did_you_mean

@@ -1,7 +1,5 @@
 """The interface through which scenarios and scripts control a mesh under any driver."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from protocols.types import Instant, JobId

@@ -1,7 +1,5 @@
 """The requests for which the actions of a simulated operator stand, under every driver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple, TypeAlias
 

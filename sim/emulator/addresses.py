@@ -3,8 +3,6 @@
 No table is kept, so a site costs nothing until it is named. Site 0 is 10.0.0.1 and fd00:5a7::1.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv4Network, IPv6Network, ip_address
 
 IPV4_NETWORK = IPv4Network("10.0.0.0/8")

@@ -4,8 +4,6 @@
 runs the programs in real time.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from bisect import bisect_right
 from collections import defaultdict

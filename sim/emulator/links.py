@@ -13,8 +13,6 @@ seconds ahead, so a packet whose transmission would end later waits until more i
 docs/reference/emulator.md states how far this can differ from simulating every hop.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter, deque
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 It also measures how late it is, because a loop that falls behind changes what programs observe.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import select

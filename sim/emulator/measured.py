@@ -5,8 +5,6 @@ repeats after its last line. LeoCC's recordings of Starlink add a file in which 
 one-way delay, in milliseconds, for 10 ms.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Times are nanoseconds since the start of the run, and sites are indices in the sky.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Literal
 

@@ -4,8 +4,6 @@ Sites with programs are also listed in /etc/hosts. All others are looked up on d
 file with a million satellites would make every lookup slow.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence

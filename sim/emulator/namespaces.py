@@ -5,8 +5,6 @@ kernel kill every program, even one that has become a daemon, when the superviso
 namespace replaces the resolver's files. See namespaces(7).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -3,8 +3,6 @@
 Like the link model beneath it, the network is sans-I/O and takes the time as an argument.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Each write runs the receiver's TCP stack and may wake its program, which costs m
 the packet does. Network cards join segments for the same reason. Links still carry single packets.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from functools import cache

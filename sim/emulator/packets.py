@@ -4,8 +4,6 @@ Programs can write any bytes. `bursts_of` accepts them all; the other functions 
 for which it returns addresses.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import Literal, TypeAlias

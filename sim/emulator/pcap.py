@@ -1,7 +1,5 @@
 """Packet captures in the pcap format, which tcpdump and Wireshark read."""
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from pathlib import Path

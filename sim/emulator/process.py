@@ -5,8 +5,6 @@ answers no DNS queries, because either would make packets late. Its two argument
 sockets that lead to the command: its own, and the supervisor's.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

@@ -4,8 +4,6 @@ Each is a MessagePack record after its length, on a Unix socket pair. When the c
 closes, as it does after `kill -9`, the process at the other end exits.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from contextlib import suppress

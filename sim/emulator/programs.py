@@ -1,7 +1,5 @@
 """Describes the programs that run in an emulation, and how each of them ended."""
 
-from __future__ import annotations
-
 import msgspec
 
 

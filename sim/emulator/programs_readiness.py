@@ -1,7 +1,5 @@
 """Decides when a program is ready for the next one to start, by watching it in /proc."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

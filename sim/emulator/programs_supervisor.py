@@ -3,8 +3,6 @@
 The supervisor also relays their output to the command, and their DNS queries from the packet loop.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -4,8 +4,6 @@ The user's terminal is in raw mode meanwhile, so Ctrl-C and Ctrl-Z reach the pro
 job instead of the emulator.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import termios

@@ -4,8 +4,6 @@ A search finds the paths. This module turns them into hops with the impairments 
 the endpoints' rate, loss, handover outages, rain and access profiles.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The effect of a scenario's timeline on the emulator's links: which are down, which impaired."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from math import inf

@@ -1,7 +1,5 @@
 """The searches that find the paths of many pairs of sites, in a contact plan or in a lattice."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from dataclasses import replace

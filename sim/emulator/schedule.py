@@ -4,8 +4,6 @@
 start of the scenario. The packet loop imports this module, so it must not import numpy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import TypeAlias
 

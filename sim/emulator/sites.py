@@ -4,8 +4,6 @@ The device is configured with three kinds of rtnetlink(7) message. That needs ne
 `ip`, so users have nothing to install, and it starts no process for each site.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Finds out whether this machine can run the emulator, by trying it, and says what to do if not."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The interface between a simulated world and the real code that runs beside its nodes."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from meshd.core import Effect, Event

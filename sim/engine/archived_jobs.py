@@ -1,7 +1,5 @@
 """Lets observers read the archived jobs of a simulated node, without the node noticing."""
 
-from __future__ import annotations
-
 from meshd.core import RowsRead
 from meshd.node.node import Node
 from meshd.scheduler.jobs.archive import stored_view

@@ -7,8 +7,6 @@ pieces would. A fetch goes back to requesting pieces whenever its best path is n
 fault that only packets can show. The large transfers of scripts share the same capacities.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

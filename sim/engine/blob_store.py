@@ -1,7 +1,5 @@
 """The blob store of a simulated host, which keeps its blobs in memory."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path

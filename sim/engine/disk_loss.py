@@ -1,7 +1,5 @@
 """The record of what a node's disk has lost in a rollback, a wipe or the loss of the node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 

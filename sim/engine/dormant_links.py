@@ -6,8 +6,6 @@ layer therefore answers handshakes and heartbeats for a dormant satellite, and d
 is sent to it.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 import protocols

@@ -4,8 +4,6 @@ Simulations use `CalendarQueue`. A push or pop on one large heap costs about log
 which makes a plain heap twice as slow with 100,000 nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from typing import Any, Protocol, TypeAlias

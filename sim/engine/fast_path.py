@@ -11,8 +11,6 @@ full send window or a fault. Before a node handles anything that could affect th
 sent, the node is "settled": `settle` moves its unacknowledged packets into the forwarder's custody.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ and how wrong its clock is. `LatticeMedium` computes each channel from the link 
 needed, so no contact plan is ever built.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import ArrayLike
 

@@ -1,7 +1,5 @@
 """The directions of links as the fluid model sees them: their state, delay and windows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The max-min fair rates of flows, which share the capacity of links and the windows of nodes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass

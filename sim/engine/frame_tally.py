@@ -1,7 +1,5 @@
 """Counts the frames that links carry, and their bytes, by what they are for."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias, get_args
 
 import msgspec

@@ -10,8 +10,6 @@ The approximation ignores that a computed packet and a simulated one may contend
 It is therefore used only when the load is so low that such a wait would last microseconds.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Besides `Host`, this module defines the machine's parts: a clock that can be ske
 events for a paused or slow node, and a disk with pending commits.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ us each) or modelled by a keyed hash (about 1 us). Modelled signatures are trivi
 is harmless because simulated nodes do not try.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from functools import cache, lru_cache

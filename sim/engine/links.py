@@ -10,8 +10,6 @@ a link fails. Large simulations therefore turn them off, and this module models 
 same delay, and has the same rate of false positives under frame loss.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from math import log, log1p
 

@@ -6,8 +6,6 @@ ends at a given time, from the contact plan or a cable, and serialises frames on
 duplicate, delay or corrupt frames, like Linux's netem.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ given max-min fair rates twice, with and without the windows of their nodes. The
 time that memory has cost, and the second set of rates gives the windows that would have sufficed.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, replace
 from math import ceil, log2

@@ -8,8 +8,6 @@ The text of a request is its id. A second word names the `ProgramFault` that the
 or is "kill" if its program is killed from outside once.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

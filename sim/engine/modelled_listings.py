@@ -1,7 +1,5 @@
 """The listings of modelled outputs that differ from run to run, and are correct all the same."""
 
-from __future__ import annotations
-
 from meshd.core.files import listing_of
 from protocols.cid import cid_of
 from protocols.files import OutputFile

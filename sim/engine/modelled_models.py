@@ -4,8 +4,6 @@ Outputs are hashes of everything that they depend on, so any mix-up of requests 
 gives a wrong answer.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Modelled resident programs, which run for ever, crash, hang or fill their folders."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Literal, TypeAlias
 

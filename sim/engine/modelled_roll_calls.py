@@ -3,8 +3,6 @@
 A real roll call visits every satellite, so it would make the whole fleet whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

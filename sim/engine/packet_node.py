@@ -6,8 +6,6 @@ receive no events. A `PlannedNode`, for meshes in which nothing fails, also omit
 and handshakes.
 """
 
-from __future__ import annotations
-
 import protocols
 from meshd.core import (
     Effect,

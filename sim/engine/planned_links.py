@@ -5,8 +5,6 @@ ends. Nothing unexpected happens, so the nodes do not gossip. `is_predictable` d
 plan allows this shortcut.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Set
 from itertools import pairwise
 

@@ -4,8 +4,6 @@ Events are otherwise free, so a retransmission or a needless failover never dela
 it does, which lets a simulation show congestion collapse.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 

@@ -5,8 +5,6 @@ does. Its program runs at the end of that time, while the simulation stands stil
 stopped, or whose node crashes, has therefore never run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The space that resident programs take on the disk of a simulated host."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from meshd.core.folder_quota import FolderUse

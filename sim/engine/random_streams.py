@@ -3,8 +3,6 @@
 There is no shared generator, so adding or removing one use of randomness does not affect any other.
 """
 
-from __future__ import annotations
-
 import hashlib
 from random import Random
 

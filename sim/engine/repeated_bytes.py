@@ -1,7 +1,5 @@
 """Stores data that repeats a short pattern, as simulated input files do, without its bulk."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TypeAlias

@@ -3,8 +3,6 @@
 `sim/drivers/daemons/daemon_requests.py` takes the same requests to daemons.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial

@@ -5,8 +5,6 @@ commits in groups and in order, retries refused commits, probes the disk, and pa
 a `DiskMonitor` to the node. A host has none until its disk needs it, so sound disks cost nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

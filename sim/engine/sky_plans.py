@@ -4,8 +4,6 @@ This is the simulator's counterpart of a daemon's planner. Plans take no simulat
 They reach to the end of a short run. In a long one they roll, as a daemon's longest plans do.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.cluster.retirements import retirements_in

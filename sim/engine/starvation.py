@@ -1,7 +1,5 @@
 """The kernel of a simulated host that runs short of memory or tasks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 

@@ -3,8 +3,6 @@
 The same seed always gives the same hash, regardless of `PYTHONHASHSEED`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections import deque

@@ -4,8 +4,6 @@ The data follows the next hop that each node's own router predicts, as far as li
 waits at the node where that path ends. `BlobFlows` sets its rates together with those of fetches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from math import ceil

@@ -4,8 +4,6 @@ Run it with `python -m sim.examples.all_reduce`. The links carry the size of rea
 short vectors stand for their values.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import numpy as np

@@ -4,8 +4,6 @@ Run it with `python -m sim.examples.federated`. The links carry the size of a re
 number stands for its weights: the estimate of the mean of all satellites' samples.
 """
 
-from __future__ import annotations
-
 from statistics import fmean
 
 from meshd.host.adapters.terminal import print_line

@@ -4,8 +4,6 @@ Run it with `python -m sim.examples.federated_digits`. Each satellite trains a p
 handwritten digits, and a ground station averages the weights, which travel in letters.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -3,8 +3,6 @@
 Run it with `python -m sim.examples.offloading`. It needs the package `gymnasium`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, TypeAlias
 

@@ -14,8 +14,6 @@ within 8 hours, and a small job ends within 12. Both kinds of small job overtake
 flooded link delivers at least 80% of its capacity, and the new satellite does both kinds of work.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable
 from itertools import pairwise

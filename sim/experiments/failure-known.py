@@ -11,8 +11,6 @@ neighbours must agree. Gossip then takes 20 ms per hop over at most 33 hops. So 
 nodes know within 3 s plus the light time, and no live node is declared dead.
 """
 
-from __future__ import annotations
-
 from protocols.types import MILLISECOND, SECOND, Duration, NodeId
 from sim.scenario.actions import Pause, Resume
 from sim.world import World

@@ -10,8 +10,6 @@ Expectation: no node is declared dead. All five probes of a silent link fail onl
 periods, and a gap that is in the contact plan does not count as silence.
 """
 
-from __future__ import annotations
-
 from protocols.types import HOUR
 from sim.world import World
 

@@ -11,8 +11,6 @@ Expectation: relays repair the paths, so every packet arrives, and at least 995 
 around the dead regions. Every shard is delivered exactly once, with the right result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import islice
 from math import asin, degrees

@@ -12,8 +12,6 @@ Sunlight-aware placement uses less than a quarter as much battery energy, and no
 its floor.
 """
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 from meshd.scheduler.power import run_cost

@@ -11,8 +11,6 @@ Gossip about the lost links takes 20 ms per hop over 32 hops, and reaches all no
 There are no false deaths.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from protocols.types import MILLISECOND, SECOND, NodeId

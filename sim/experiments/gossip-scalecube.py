@@ -15,8 +15,6 @@ and another path makes up for a lost frame. It reaches all nodes in under 2 s, w
 B/s per node over the same window.
 """
 
-from __future__ import annotations
-
 from protocols.types import MILLISECOND, SECOND, NodeId
 from sim.scenario.topology import torus_cables
 from sim.world import World

@@ -19,8 +19,6 @@ fifth of the satellites is lost at once, the probability of that is 1 in 10 with
 in 17 with five, and 1 in 30 with seven. A crash followed by a restart delays jobs, but loses none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import pairwise

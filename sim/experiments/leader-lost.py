@@ -11,8 +11,6 @@ Expectation: shards on all other nodes keep running, and the new leaders adopt t
 repeated. No job is lost, and no result is accepted twice.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from meshd.scheduler.jobs.states import JobStatus

@@ -12,8 +12,6 @@ Expectation: SWIM declares a city dead in every gap longer than its suspicion ti
 takes longer than 12 s to detect the stop. meshd detects it within 2.2 s, with no false deaths.
 """
 
-from __future__ import annotations
-
 import numpy as np
 from scipy.sparse import coo_array
 from scipy.sparse.csgraph import dijkstra

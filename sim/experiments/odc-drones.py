@@ -13,8 +13,6 @@ is about √(h² + r²/4): 3.7 ms for 200 km, and 3.9 ms for 400 km. At 6.6 km/s
 crosses these circles in at most 61 s and 121 s.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise, product
 from statistics import median
 

@@ -11,8 +11,6 @@ take up to 0.6 s. So the ledger pauses for 6 to 9 s. Each acknowledged transfer 
 once, both before and after the repetition.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise, product
 
 from sim.experiment import ExperimentMesh

@@ -10,8 +10,6 @@ Expectation: Africa is 6% of the Earth's surface, so about 60,000 satellites are
 whereas a second wave would make it twice. No shard runs outside the region.
 """
 
-from __future__ import annotations
-
 from sim.experiment import ExperimentMesh
 
 REGION = "africa"

@@ -11,8 +11,6 @@ capacity beyond it. The relay does not crowd out the other source. No node is fa
 and the job completes while the load lasts.
 """
 
-from __future__ import annotations
-
 from protocols.types import SECOND
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job

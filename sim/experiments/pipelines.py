@@ -10,8 +10,6 @@ Expectation: each stage has its slot and its weights before it is needed. The me
 for less than a second in total, and almost none stalls for longer than one stage takes to run.
 """
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.states import Phase
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec

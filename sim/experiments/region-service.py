@@ -10,8 +10,6 @@ offer and a fetch of the state. That takes a few light times, under 100 ms. A fa
 service until the lease expires, which takes at most 6 s, and loses no completed state.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core import BlobStored, ServiceWanted

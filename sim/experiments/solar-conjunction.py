@@ -10,8 +10,6 @@ as silent within 2 s, and packets are routed around it. No ping is delayed by mo
 in ten are not delayed at all, and a ping is lost only if there is no other path.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

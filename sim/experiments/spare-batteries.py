@@ -13,8 +13,6 @@ a load of 0.8 the rule causes less than half of the wear, because it lets result
 low load they are alike, since the built-in placement prefers sunlight too.
 """
 
-from __future__ import annotations
-
 from random import Random
 from statistics import fmean
 

@@ -18,8 +18,6 @@ within 1.1 times those of the second month. Work is counted in events and effect
 CPU time is reported beside it, relative to a fixed task that shows how fast the machine was then.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict, deque
 from copy import deepcopy

@@ -10,8 +10,6 @@ is, because two corrupted runs do not produce the same output. "dup" runs each s
 more if the two outputs differ.
 """
 
-from __future__ import annotations
-
 from protocols.types import SECOND, JobId
 from sim.engine.modelled_shards import expected_outputs
 from sim.scenario.actions import Submit

@@ -11,8 +11,6 @@ Expectation: with the filter, every urgent picture arrives in the first pass tha
 the mean delay falls by a quarter or more. The downlink carries less than a fifth of the bytes.
 """
 
-from __future__ import annotations
-
 from math import nan
 from random import Random
 from statistics import fmean

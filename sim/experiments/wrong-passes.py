@@ -13,8 +13,6 @@ in the second mesh if no pass is lost, and 1.25 times as long if one in ten is. 
 unless a pass is lost.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from meshd.scheduler.jobs.states import JobStatus

@@ -5,8 +5,6 @@ a spoofed source. Each lie is built by a method that returns the message for one
 `number` argument is that neighbour's index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import protocols

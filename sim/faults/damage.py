@@ -1,7 +1,5 @@
 """The choice of the stored blob in which a `flip-bit` fault flips a bit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from meshd.network.files.names import matches

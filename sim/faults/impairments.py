@@ -1,7 +1,5 @@
 """Applies the actions `disturb` and `calm` to the medium that the drivers of a mesh share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -1,7 +1,5 @@
 """Finds the faults, and the actions that end faults, which change nothing when they are due."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """Applies the fault actions of a scenario's timeline to a simulated mesh, and reverts them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

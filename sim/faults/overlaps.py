@@ -4,8 +4,6 @@ Drivers only switch a condition on or off. `ActiveFaults` counts the references 
 so that the end of one fault switches off nothing that another fault still needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """`RandomFaults`, which samples the swarm's faults for a limited period of a user's own run."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache

@@ -4,8 +4,6 @@ A feature that introduces a new failure mode adds a `Fault` here, an action to
 sim/scenario/actions, and a planted bug to tests/mutants.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Collection

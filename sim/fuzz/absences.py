@@ -3,8 +3,6 @@
 The faults of other seeds are over long before any job's deadline.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import combinations, pairwise
 from random import Random

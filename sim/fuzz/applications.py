@@ -1,7 +1,5 @@
 """Generation of the streams, served models, requests and executors of a random scenario."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Gives the nodes of some generated scenarios unequal memory budgets for transfers."""
 
-from __future__ import annotations
-
 from random import Random
 
 from msgspec import UNSET

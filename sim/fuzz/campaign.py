@@ -3,8 +3,6 @@
 To check determinism, every tenth seed runs in two processes, whose traces must be equal.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

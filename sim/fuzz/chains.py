@@ -3,8 +3,6 @@
 The mesh is small and has no other work, so a seed is cheap, and every fault is timed by a job.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import combinations
 from random import Random

@@ -1,7 +1,5 @@
 """Random users, priorities, sizes, slow nodes and published outputs, for a shared cluster."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

@@ -3,8 +3,6 @@
 They have a random stream of their own, so they change none of a fleet's passes, jobs or faults.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from msgspec import UNSET

@@ -39,8 +39,6 @@ These kinds of seeds are special:
 - 7,000,000 to 7,999,999: a node that is away while its job ends, often until after the deadline.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from dataclasses import dataclass

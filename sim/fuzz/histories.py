@@ -1,7 +1,5 @@
 """The history of a scenario that may fail, from a run that no invariant interrupts."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Adds a job whose model travels in runs of pieces to some generated scenarios."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -5,8 +5,6 @@ aimed sequence: a job, and faults that are timed against it. Each dimension has 
 stream, and is therefore independent of the others and of the shape of the mesh.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from random import Random

@@ -3,8 +3,6 @@
 They have a random stream of their own, so they change none of a scenario's faults or requests.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import get_args
 

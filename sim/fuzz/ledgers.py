@@ -3,8 +3,6 @@
 Only a minority of the guardians can lose its disks, so every promise must hold without a waiver.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import combinations, pairwise
 from random import Random

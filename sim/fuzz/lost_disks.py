@@ -4,8 +4,6 @@ These sequences take minutes and need four or five faults in the right order, so
 other seeds almost never form them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import combinations
 from random import Random

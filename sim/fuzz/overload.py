@@ -1,7 +1,5 @@
 """Random slow and unequal links, and flows of packets that offer them several times their rate."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

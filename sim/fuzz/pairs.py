@@ -1,7 +1,5 @@
 """Pairwise coverage of a fuzzing campaign: which capabilities have met which faults in one run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random `[truth]` tables: passes that differ from their prediction, and clocks that are wrong."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

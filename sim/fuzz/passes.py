@@ -4,8 +4,6 @@ They have a generator of their own, because their work and faults must be timed 
 Heartbeats are modelled and many fleets have one station, so that idle hours cost little CPU time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

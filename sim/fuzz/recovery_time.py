@@ -10,8 +10,6 @@ from the amount of work, the gaps and the losses. Link states that are still spr
 more, or five minutes in a lattice that has dropped gossip.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from itertools import pairwise

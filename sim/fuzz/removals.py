@@ -1,7 +1,5 @@
 """Adds the removal of a job to a seed's scenario, and changes nothing else in it."""
 
-from __future__ import annotations
-
 from random import Random
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Adds a resident program, with good and bad updates and stops, to some generated scenarios."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

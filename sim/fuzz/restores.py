@@ -1,7 +1,5 @@
 """Adds a declared restore to the scenarios of the seeds from `RESTORES_FIRST_SEED` on."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

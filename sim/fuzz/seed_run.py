@@ -1,7 +1,5 @@
 """Execution of one seed's random scenario, until it ends or an invariant is violated."""
 
-from __future__ import annotations
-
 import traceback
 from dataclasses import dataclass, field
 from pathlib import Path

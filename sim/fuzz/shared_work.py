@@ -1,7 +1,5 @@
 """Decides which of the generated work may leave its operator, in a mesh that several share."""
 
-from __future__ import annotations
-
 from random import Random
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Adds a lack of memory or tasks to some of the swarm's scenarios."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from random import Random

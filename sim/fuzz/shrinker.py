@@ -1,7 +1,5 @@
 """Test-case minimisation: finds a smaller, shorter scenario that violates the same invariant."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Adds full, locked and hanging disks to some of the swarm's scenarios."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -3,8 +3,6 @@
 The shards of most other seeds take seconds, so they end before a silent holder has returned.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import combinations, pairwise
 from random import Random

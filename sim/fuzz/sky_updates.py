@@ -4,8 +4,6 @@ Polar satellites without lasers pass over a station near the North Pole in every
 catalogues and bookings are inline files, so a scenario needs nothing beside it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from random import Random

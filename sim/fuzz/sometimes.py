@@ -3,8 +3,6 @@
 A campaign that never reaches one of these states has not tested the code that handles it.
 """
 
-from __future__ import annotations
-
 SOMETIMES = (
     # packets and custody
     "a packet was held for more than 5 s",

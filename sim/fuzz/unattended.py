@@ -1,7 +1,5 @@
 """Random small disks, damage, wrong clocks, retentions and renewals, around standing jobs."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from random import Random

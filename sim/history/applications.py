@@ -1,7 +1,5 @@
 """The promises about streams and served models."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from sim.history.entries import EndModel, ReadStream, StartModel, UseModel, WriteStream

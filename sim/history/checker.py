@@ -1,7 +1,5 @@
 """The check of all promises against one history, as a pure function."""
 
-from __future__ import annotations
-
 from sim.history.applications import check_models, check_streams
 from sim.history.entries import History
 from sim.history.jobs import Waive, check_jobs

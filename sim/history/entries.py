@@ -5,8 +5,6 @@ The `ok` entry repeats the request with the fields of the answer filled in. An o
 no time may leave out its `invoke`. Entries are in the order in which they happened.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Literal, TypeAlias
 

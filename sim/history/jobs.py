@@ -1,7 +1,5 @@
 """The promises about jobs: an accepted job ends, once, with one correct result for each shard."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The promises about letters: a stored letter arrives, once, and in the order of its stream."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from sim.history.entries import AwaitDelivery, ConfirmLetter, PostLetter, ReceiveLetter

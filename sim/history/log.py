@@ -1,7 +1,5 @@
 """`HistoryLog`, to which clients append their operations while a mesh runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 

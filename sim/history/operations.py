@@ -1,7 +1,5 @@
 """A history as a table of whole operations, and the anomalies that the checkers report in it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable
 from dataclasses import dataclass, replace

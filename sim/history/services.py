@@ -8,8 +8,6 @@ made only later. A read may be stale, but it must also be such a prefix.
 Each state also reveals the program that has computed it, which places the updates in that order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import groupby, pairwise

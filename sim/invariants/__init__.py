@@ -30,8 +30,6 @@ These invariants of storage and standing jobs hold in every run:
 - After recovery, each blob has one hold for each owner, even if it is damaged.
 """
 
-from __future__ import annotations
-
 from sim.invariants.blobs import FetchRetries
 from sim.invariants.bounds import ResourceBounds
 from sim.invariants.children import ChildResults

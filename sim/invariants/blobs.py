@@ -1,7 +1,5 @@
 """The invariant that a node retries a blob request that was lost."""
 
-from __future__ import annotations
-
 from meshd.core import PayloadLost
 from protocols.blob import BLOB_PORT
 from protocols.types import SECOND, Instant

@@ -3,8 +3,6 @@
 A feature that adds a queue also adds it to the function for its state machine in this module.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Entries that come and go are found in the table itself, whatever the node reports about them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ event reads all of a node's machines, ended jobs are reread in turn, and a final
 running node.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The invariant of jobs that are split into child jobs: exactly one result of each shard counts."""
 
-from __future__ import annotations
-
 from meshd.core import ReportJob, RunShard, ShardFinished
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.states import Phase

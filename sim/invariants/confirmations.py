@@ -5,8 +5,6 @@ its commit, but a later event that answers from memory can overtake it, and a cr
 what the answer has confirmed. `CONFIRMATIONS` lists the rows on which each such message rests.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress

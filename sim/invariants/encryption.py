@@ -1,7 +1,5 @@
 """The invariant of end-to-end encryption: no relay can read what a node sends."""
 
-from __future__ import annotations
-
 import protocols
 from protocols.cipher import decrypt_packet, is_encrypted
 from protocols.features import can_decrypt

@@ -2,8 +2,6 @@
 floor nor overheats a node.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from meshd.core import Persist, ReplicaLoadChanged, RunShard, ShardFinished, Started, StopShard

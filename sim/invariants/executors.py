@@ -1,7 +1,5 @@
 """Invariants of executors, which are checked at the program that submits the calls."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container
 from dataclasses import dataclass, field
 

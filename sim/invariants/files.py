@@ -1,7 +1,5 @@
 """The safety properties of published files, and of the lists that other nodes keep of them."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 
 from meshd.core import Persist, ReleaseBlob, Started

@@ -1,7 +1,5 @@
 """The promise that a following job takes exactly the outputs of its predecessor."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 

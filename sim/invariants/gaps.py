@@ -7,8 +7,6 @@ faults, no node may retransmit its messages about jobs during a gap. These check
 scenario of up to 32 nodes that has a `liveness` table and a gap of ten minutes.
 """
 
-from __future__ import annotations
-
 from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS
 from meshd.core import (
     CloseLink,

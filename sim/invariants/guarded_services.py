@@ -1,7 +1,5 @@
 """Invariants of services with guardians: one state for each turn, stored before it is committed."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence, Set
 

@@ -1,7 +1,5 @@
 """Invariants of health reports: problems are reported in time, and shown as they were reported."""
 
-from __future__ import annotations
-
 from meshd.core import FrameReceived
 from meshd.node.health.dossiers import DOSSIERS_MAX
 from meshd.node.subscribers import Part

@@ -1,7 +1,5 @@
 """The base class of invariants, and the `Violation` that is raised when one does not hold."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

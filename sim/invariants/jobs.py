@@ -2,8 +2,6 @@
 checkpoints.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import compress, count

@@ -1,7 +1,5 @@
 """The invariants of nodes that come and go: they take queued work, and dial seeds as promised."""
 
-from __future__ import annotations
-
 from math import inf
 
 from msgspec import UNSET

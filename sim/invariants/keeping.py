@@ -3,8 +3,6 @@
 Ages are measured in true time, so a step of a node's clock makes nothing due.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 

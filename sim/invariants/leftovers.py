@@ -1,7 +1,5 @@
 """The liveness property that a node which has recovered from all faults has nothing left to do."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 

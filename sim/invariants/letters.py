@@ -1,7 +1,5 @@
 """Invariants of letters, the durable messages between programs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """The accuracy invariant of the failure detector: no healthy node is declared dead."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from meshd.core import (

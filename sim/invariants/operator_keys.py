@@ -1,7 +1,5 @@
 """The invariant that only an operator changes its keys, and that no node undoes the change."""
 
-from __future__ import annotations
-
 from meshd.core import Note, Started
 from meshd.core.trust.operator_keys import KEY_ROW, OperatorKeys
 from meshd.node.subscribers import Part

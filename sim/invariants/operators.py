@@ -1,7 +1,5 @@
 """The invariants that keep the work of operators apart in a mesh that they share."""
 
-from __future__ import annotations
-
 from meshd.core import Event, JobSubmitted, Note, RequestMade, ServiceWanted, Started
 from meshd.core.job_requests import JobSubmission
 from meshd.core.operator_requests import StartService

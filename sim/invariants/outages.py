@@ -1,7 +1,5 @@
 """The invariant of planned outages: a node that knows of one acts on it."""
 
-from __future__ import annotations
-
 from meshd.core import Note, RunShard
 from protocols.outage import OutageSchedule
 from protocols.tag import tag_of

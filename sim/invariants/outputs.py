@@ -1,7 +1,5 @@
 """The promise that the listings of a completed job are exactly the files that it has published."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The overtime of a run: it continues after its end for as long as work is left, up to a limit."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from protocols.types import SECOND, Duration

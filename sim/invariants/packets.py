@@ -1,7 +1,5 @@
 """Invariants of packet forwarding: hop rules, custody transfer, authenticity and conservation."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Set
 from copy import copy

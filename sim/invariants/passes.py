@@ -14,8 +14,6 @@ Two more checks apply to every scenario. A planned link must close within the to
 contact, and a run that is adopted after its lease has expired must have the shard's current inputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

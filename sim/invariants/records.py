@@ -1,7 +1,5 @@
 """Invariants of gossip records: sequence numbers increase, and records are signed and permitted."""
 
-from __future__ import annotations
-
 import math
 from functools import lru_cache
 

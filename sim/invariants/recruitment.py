@@ -3,8 +3,6 @@
 Without it, the waiver `lost-majority` would excuse a node that never replicates its jobs.
 """
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.guardian.guardian_needs import GuardianNeeds
 from meshd.scheduler.jobs.guardian.replicator import REPLICAS, SEARCHES_MAX

@@ -1,7 +1,5 @@
 """The promises about the removal of a job: it reaches every node, and spares running jobs."""
 
-from __future__ import annotations
-
 from meshd.core import JobForgotten, Persist
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW

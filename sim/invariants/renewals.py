@@ -1,7 +1,5 @@
 """The invariant that a node's certificate is replaced only by a later one that is stored."""
 
-from __future__ import annotations
-
 from meshd.core import Note, Started
 from meshd.core.trust.trust import CERTIFICATE_ROW
 from protocols.certificate import DOMAIN, Certificate, decode_certificate

@@ -1,7 +1,5 @@
 """Raft's safety properties for replicated jobs: one leader per term, and no committed row lost."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from meshd.scheduler.jobs.guardian.replicator import GUARD_ROW

@@ -1,7 +1,5 @@
 """Invariants of resident programs: a node runs at most one copy, and ends on the right version."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

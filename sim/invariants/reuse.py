@@ -1,7 +1,5 @@
 """The invariant of reuse: a reused output is one that running the shard could have given."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The invariant that no statement undoes the revocation of a certificate."""
 
-from __future__ import annotations
-
 from meshd.node.subscribers import Part
 from protocols.types import NodeId
 from sim.engine.host import Host

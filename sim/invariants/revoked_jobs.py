@@ -1,7 +1,5 @@
 """The invariant that the jobs of a revoked node are cancelled."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 
 from meshd.core import TimerFired

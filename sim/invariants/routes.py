@@ -1,7 +1,5 @@
 """The invariant of predictions: no arrival is earlier than the plan and the cables allow."""
 
-from __future__ import annotations
-
 from meshd.node.subscribers import Part
 from meshd.routing.route_cache import TREE_TICK_NS
 from protocols.bounds import STANDING_MAX

@@ -2,8 +2,6 @@
 undone.
 """
 
-from __future__ import annotations
-
 from meshd.core import Effect, Note
 from meshd.node.subscribers import Part
 from meshd.scheduler.jobs.identity import service_of

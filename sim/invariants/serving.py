@@ -1,7 +1,5 @@
 """Invariants of streams and served models, which are checked at the programs that use them."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The invariant of silences on any kind of link: they do not discard a running shard."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.core import ReportJob, RunShard, ShardFinished, StopShard

@@ -13,8 +13,6 @@ A node counts as connected if, since the faults ended, a chain of contacts of tw
 led to it from the author, and it predicts the last of them itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from meshd.core import Effect, HeldVersion, PlanLoaded, SkyVersionsHeld, Started

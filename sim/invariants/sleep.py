@@ -1,7 +1,5 @@
 """Checks that a sleeping Raft member never ignores what its own node knows of a failure."""
 
-from __future__ import annotations
-
 from meshd.node.subscribers import Part
 from meshd.scheduler.replication.sleep import SLEEP_MAX_NS
 from sim.engine.host import Host

@@ -1,7 +1,5 @@
 """Invariants of a shared node: it is never overbooked, priority holds, and making way is free."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Invariants of standing jobs: each matching file gets exactly one result at the job's origin."""
 
-from __future__ import annotations
-
 from meshd.core import Effect, Note, Persist, Started
 from meshd.network.files.names import matches
 from meshd.scheduler.standing.duty import TASK_ROW, Duty

@@ -1,7 +1,5 @@
 """Invariants of blob stores: damage is contained and reported, and a store keeps to its limit."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

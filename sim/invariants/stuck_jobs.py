@@ -1,7 +1,5 @@
 """The jobs that cannot end, for want of guardians or of room, and their blobs and packets."""
 
-from __future__ import annotations
-
 import msgspec
 
 import protocols

@@ -10,8 +10,6 @@ A job must complete if either of these holds, and no waiver applies to it then:
 Otherwise the job's record may be lost or stuck, but its results at the sink are still checked.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from meshd.core import Effect, ReportJob

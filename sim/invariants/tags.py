@@ -1,7 +1,5 @@
 """The tags of link messages, by which a frame is recognised without decoding it."""
 
-from __future__ import annotations
-
 PACKET_TAGS = (b"\xa6packet", b"\xa6routed")
 """The msgpack-encoded tags of the messages that are packets."""
 

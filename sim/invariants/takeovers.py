@@ -1,7 +1,5 @@
 """Invariants of takeovers: the later one wins, and a resident program keeps its folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """`TimeBounds`, which keeps a run from losing packets only because its contact plan ends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

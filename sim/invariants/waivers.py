@@ -16,8 +16,6 @@ because no node can know that a loss is permanent. A report of such an expiry ma
 way if it was sent in the last two seconds of the run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from enum import StrEnum

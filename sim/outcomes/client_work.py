@@ -4,8 +4,6 @@ A driver registers the scenario's own work before it begins. Clients talk to the
 so the recorder learns of their work from that node, before any report about it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """The record of a run's predicted and actual contacts, for a scenario with `[truth]`."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts.plan import ContactPlan
 from protocols.types import Instant
 from sim.outcomes.outcome import PairContacts

@@ -1,7 +1,5 @@
 """Counts the jobs that have met their deadlines, and the others by the cause of their miss."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from math import floor, nan

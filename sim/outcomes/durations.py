@@ -6,8 +6,6 @@ the Kaplan-Meier estimate (Kaplan and Meier, 1958). If no item is unfinished, th
 distribution, and its percentiles are nearest-rank percentiles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The warning of a run about a service whose turns keep failing."""
 
-from __future__ import annotations
-
 from meshd.node.node import Node
 
 FAILED_TURNS = 3

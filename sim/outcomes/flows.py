@@ -3,8 +3,6 @@
 A flow is all the traffic from one site to another, and is named like `London>Sydney`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from math import inf, nan

@@ -10,8 +10,6 @@ file crosses them once, and is then available to all computers on the other side
 those computers are never busy.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass

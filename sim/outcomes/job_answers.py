@@ -1,7 +1,5 @@
 """Enters a job's submission, and the node's answer to it, in the job's log under any driver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The census of a lattice in which only some nodes are whole."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import nan
 

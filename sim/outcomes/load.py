@@ -4,8 +4,6 @@ Both rates count the payload of the packets that applications send. Headers, ret
 daemons' own traffic count only towards the utilisation of links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise

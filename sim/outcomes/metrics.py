@@ -1,7 +1,5 @@
 """The named metrics that are computed from a run's outcome, and the evaluation of `expect`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial

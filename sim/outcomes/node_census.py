@@ -1,7 +1,5 @@
 """The census of a simulator's nodes, which is updated incrementally."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

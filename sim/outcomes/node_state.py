@@ -3,8 +3,6 @@
 Nothing here changes a node or the event queue, so a run has the same trace with and without them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

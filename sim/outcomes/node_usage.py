@@ -1,7 +1,5 @@
 """`NodeUsage`, the sizes of a simulated node's tables and stores, which show growth with age."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping
 from enum import Enum

@@ -1,7 +1,5 @@
 """`Outcome` and its parts: the complete results of a run, in one format for all drivers."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

@@ -4,8 +4,6 @@ Two drivers have parity if their nodes made the same decisions, at nearly the sa
 between equally short paths is no decision, because either is right.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

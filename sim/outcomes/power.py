@@ -3,8 +3,6 @@
 Each node's supply meters these exactly, but forgets them when it is killed. `PowerLog` keeps them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from operator import add
 

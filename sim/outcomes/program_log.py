@@ -1,7 +1,5 @@
 """`ProgramLog`, the bounded log of the programs that a simulation has spawned."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Hashable, Sequence

@@ -1,7 +1,5 @@
 """The summary of one run: its metrics, and whether its expectations were met."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable

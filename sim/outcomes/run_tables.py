@@ -1,7 +1,5 @@
 """The tables of a run's samples, packets, letters, requests and jobs, as rows or as DataFrames."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from math import nan
 from typing import Any, NamedTuple, TypeAlias

@@ -4,8 +4,6 @@
 `NodeSnapshot`s from several processes into a census. A simulator's is in `node_census.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 

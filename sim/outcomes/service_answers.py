@@ -1,7 +1,5 @@
 """`ServiceOutcome`, the answer that a simulated client has had from a service."""
 
-from __future__ import annotations
-
 import msgspec
 
 

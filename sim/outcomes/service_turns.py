@@ -1,7 +1,5 @@
 """`TurnCounter`, which keeps a run's count of service turns when nodes are lost."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 
 from meshd.node.node import Node

@@ -1,7 +1,5 @@
 """The record of when each shard fetched, waited and ran on a simulated host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

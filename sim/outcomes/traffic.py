@@ -1,7 +1,5 @@
 """Measurements of the traffic on a simulator's links: throughput, utilisation and totals."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import pairwise

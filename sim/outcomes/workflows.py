@@ -1,7 +1,5 @@
 """The comparison of replayed workflows with HEFT, with their lower bound and with their data."""
 
-from __future__ import annotations
-
 from math import inf, nan
 from pathlib import Path
 

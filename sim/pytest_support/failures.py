@@ -1,7 +1,5 @@
 """Describes a test's failure for the page of its run, and names the command that draws it."""
 
-from __future__ import annotations
-
 import linecache
 import os
 import re

@@ -1,7 +1,5 @@
 """`MeshJournal`, in which a test's mesh and all its copies record what the verdict depends on."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from pathlib import Path

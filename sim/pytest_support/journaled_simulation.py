@@ -1,7 +1,5 @@
 """`JournaledSimulation`, the kind of `Simulation` that the fixture `make_mesh` returns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path

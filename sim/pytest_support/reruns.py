@@ -1,7 +1,5 @@
 """Repeated runs of one test, which check its determinism or minimise its random faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The data first goes to a draft: a hidden temporary file or folder next to the ta
 unique to the process. The draft is then renamed to the target.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

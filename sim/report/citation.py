@@ -1,7 +1,5 @@
 """Writes `CITATION.md`, which explains how to reproduce and cite the results in a folder."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path

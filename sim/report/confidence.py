@@ -5,8 +5,6 @@ independent seeds, so it also holds for skewed, discrete, tied and infinite valu
 of `scipy.stats.quantile_test`, but uses `scipy.special`, which takes an eighth as long to import.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from math import inf, isinf, isnan
 from typing import Literal, NamedTuple

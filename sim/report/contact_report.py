@@ -1,7 +1,5 @@
 """The plot and the table of predicted and actual contacts, for a run with `[truth]`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import isnan, nan
 

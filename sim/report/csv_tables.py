@@ -1,7 +1,5 @@
 """Exports a run's samples, packets, letters, requests and jobs as CSV, for pandas and R."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ The curves are the ones from which the percentiles among the metrics are read, s
 items that failed or did not finish.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from sim.outcomes.durations import Durations

@@ -1,7 +1,5 @@
 """Builds the HTML report that compares one scenario's results under several drivers."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from html import escape

@@ -3,8 +3,6 @@
 Both the terminal output and the HTML report use these rows, so this module avoids matplotlib.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import isfinite
 from typing import TypeAlias

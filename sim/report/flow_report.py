@@ -1,7 +1,5 @@
 """The parts of a report that only the emulator has: plots of its flows, and its programs."""
 
-from __future__ import annotations
-
 from html import escape
 from math import nan
 

@@ -4,8 +4,6 @@ No contact plan is computed and no code of the user runs, so this works on a mil
 for any routing rule. The links shown are those that a flow used.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from pathlib import Path
 

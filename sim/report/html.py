@@ -1,7 +1,5 @@
 """Builds self-contained HTML pages, with the styles, plots and dashboard all inline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from html import escape
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Draws Gantt charts of a run's jobs, and of which node held each shard at what time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import ceil
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Draws the causes of missed deadlines over time, above the use of each resource."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

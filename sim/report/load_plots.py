@@ -1,7 +1,5 @@
 """Shows a run's load: the offered load and the goodput over time, and the fullest links."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise

@@ -3,8 +3,6 @@
 The drawing code is in `map_plot.py`, so that this module does not need to import matplotlib.
 """
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 

@@ -1,7 +1,5 @@
 """Draws the constellation on a world map, as it is at the start of a run."""
 
-from __future__ import annotations
-
 import json
 import math
 from functools import cache

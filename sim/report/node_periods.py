@@ -1,7 +1,5 @@
 """Finds the periods in which the nodes of a finished run had a fault or a ground pass."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

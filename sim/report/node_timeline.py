@@ -1,7 +1,5 @@
 """Draws a Gantt chart with a row for each node: what it fetched, kept waiting and ran."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ Its panels share one time axis, and each mark crosses all of them, so that a rea
 happened during a fault.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 from itertools import cycle

@@ -1,7 +1,5 @@
 """Plots a run's packets: measured and predicted latency, their difference, and path changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 

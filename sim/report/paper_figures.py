@@ -5,8 +5,6 @@ CDFs and time series that most papers need. matplotlib takes a second to import,
 only when a figure is saved.
 """
 
-from __future__ import annotations
-
 import base64
 import html
 import io

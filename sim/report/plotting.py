@@ -3,8 +3,6 @@
 `svg_of` renders a plot as inline SVG that follows the page's light or dark theme.
 """
 
-from __future__ import annotations
-
 import io
 import math
 import re

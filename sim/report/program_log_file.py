@@ -1,7 +1,5 @@
 """Writes `programs.log`, the text file with the log records of a run's spawned programs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from meshd.base.escaping import for_terminal

@@ -1,7 +1,5 @@
 """The part of a run's report that shows its programs' log records beside faults and passes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from html import escape

@@ -4,8 +4,6 @@
 `result.json`, which contains everything needed to repeat the run.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import platform

@@ -4,8 +4,6 @@
 plot`, omitting those without data.
 """
 
-from __future__ import annotations
-
 from html import escape
 from math import isinf, isnan, nan
 

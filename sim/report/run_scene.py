@@ -3,8 +3,6 @@
 `meshsim view` serves these answers over HTTP, and a run's report embeds them.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from itertools import pairwise

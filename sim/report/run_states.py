@@ -4,8 +4,6 @@ Faults come from the run's timeline, battery charge and temperature from its sam
 traffic from its packets.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

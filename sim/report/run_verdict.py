@@ -4,8 +4,6 @@ A folder may come from a release that computed its metrics differently. `recompu
 run again from its outcome, so that the report's figures agree with its plots.
 """
 
-from __future__ import annotations
-
 from html import escape
 from math import isfinite, isnan, nan
 

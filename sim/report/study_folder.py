@@ -5,8 +5,6 @@ A study computes its results from a constellation's geometry instead of running 
 `StudyRecord`), which says how to repeat it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib.metadata import version

@@ -4,8 +4,6 @@
 metric a generic plot, so a new metric appears in reports without any change here.
 """
 
-from __future__ import annotations
-
 import textwrap
 from bisect import bisect_left, bisect_right
 from collections import Counter

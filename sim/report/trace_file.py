@@ -5,8 +5,6 @@ The trace is therefore compressed with Zstandard, and gzip only wraps the result
 keeps its name and gets a checksum. Up to release 0.4.0, gzip held the trace itself.
 """
 
-from __future__ import annotations
-
 import gzip
 import shutil
 import struct

@@ -1,7 +1,5 @@
 """Derives units and headings from metric names, such as "ms" from `latency_ms_p50`."""
 
-from __future__ import annotations
-
 from math import isinf
 
 SHARE = "of 1"

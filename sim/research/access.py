@@ -6,8 +6,6 @@ handover. The ground stations of the constellation act as gateways. Paths are co
 of each slot. There is no admission control: a terminal is never refused because of load.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise

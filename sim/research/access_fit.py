@@ -7,8 +7,6 @@ Only distributions are compared, because a trace does not say which satellite se
 `fit_rate` adds the variation of the data rate, from a trace of the link's capacity.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from statistics import NormalDist

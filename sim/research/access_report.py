@@ -1,7 +1,5 @@
 """Percentiles and figures that compare measured round-trip times (RTTs) with predicted ones."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

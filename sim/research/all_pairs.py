@@ -3,8 +3,6 @@
 Hops and path changes are counted as in the Hypatia simulator, so that results are comparable.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -5,8 +5,6 @@ therefore divided by a common factor, chosen so that a few thousand packets fill
 scaling does not change any pair's share of the capacity.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

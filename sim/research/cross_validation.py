@@ -7,8 +7,6 @@ quotes the median of the training data's percentiles. Neither learns from a day 
 the light time, unless there is no other.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 from collections.abc import Iterator, Sequence

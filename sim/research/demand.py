@@ -3,8 +3,6 @@
 A matrix comes from a gravity model of city populations, a CSV file, or a user's function.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterable, Sequence

@@ -3,8 +3,6 @@
 The generated files come from `templates/`, where `@NAME@` is a placeholder for a value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ This implements `meshsim field`. All simulators solve the same shortest-path pro
 `field_worker.py` in a new single-threaded process and is measured by its CPU time.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

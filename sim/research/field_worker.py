@@ -5,8 +5,6 @@ from meshd unless meshd is the simulator. Its arguments are the simulator's name
 reads `question.json` from the folder and writes `answer.json` there.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import math

@@ -3,8 +3,6 @@
 The throughput optimum is a multi-commodity flow problem, solved as a linear program by HiGHS.
 """
 
-from __future__ import annotations
-
 import warnings
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Packet-level simulation for studies: runs meshd nodes on a contact plan with the heap driver."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -5,8 +5,6 @@ definitions follow the scripts under `paper/`, `satgenpy/satgen/post_analysis/` 
 Hypatia's repository.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from itertools import combinations, product

@@ -1,7 +1,5 @@
 """Loads the functions that users give to a study."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ The dish's files are those of github.com/sparky8512/starlink-grpc-tools: the CSV
 `dish_grpc_text.py` and the database of `dish_grpc_sqlite.py`.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import sqlite3

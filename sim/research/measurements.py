@@ -4,8 +4,6 @@
 parses the JSON of irtt and RIPE Atlas; `ping_logs.py` and `measured_tables.py` parse the others.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator

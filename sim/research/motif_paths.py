@@ -1,7 +1,5 @@
 """Shortest paths between cities over a repeated pattern of lasers, and their stretch and hops."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import combinations

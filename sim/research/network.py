@@ -1,7 +1,5 @@
 """A constellation's links at one instant as a directed graph with capacities, and paths in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import chain, pairwise

@@ -3,8 +3,6 @@
 A trace is sampled at fixed time steps and applies to both directions of the path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise

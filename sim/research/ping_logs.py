@@ -1,7 +1,5 @@
 """Parser for the output of `ping -D`, which recovers the lost packets from sequence numbers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import pairwise

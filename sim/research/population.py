@@ -1,7 +1,5 @@
 """The most populous cities of the world, read from the bundled `cities.csv`."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple

@@ -4,8 +4,6 @@
 Attenuation by gases, clouds and scintillation is not modelled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The reference RTTs come either from simulating the original constellation, or fr
 through an emulator that replays the trace.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A series of measured round-trip times (RTTs), and the outages and gaps in it."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ Terminals are grouped into geographic tiles, and each tile considers only nearby
 selection for 100,000 terminals takes tens of milliseconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property

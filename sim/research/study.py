@@ -3,8 +3,6 @@
 `open_study` loads the constellation from the same options as `meshd route`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Opens tables of measurements that may lack a header, or separate their columns by spaces."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

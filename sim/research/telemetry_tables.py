@@ -1,7 +1,5 @@
 """Reads tables of a computer's telemetry, whose rows each have a time, a load and a temperature."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ figures cover all of them by using histograms. The tables have individual rows o
 of "followed" terminals.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -4,8 +4,6 @@ Every prediction is open loop: it takes a run's first temperature and its loads,
 temperature. The fit is nonlinear least squares on that same prediction (output-error estimation).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

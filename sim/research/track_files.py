@@ -4,8 +4,6 @@ Each format is reduced to a stream of `Fix` records. These are grouped by vehicl
 impossible speeds, so that two ships in one file never become one terminal.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ A `Fleet` holds all terminals of a study. A location is represented by its "up" 
 unit normal of the Earth's ellipsoid in the Earth-fixed frame.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

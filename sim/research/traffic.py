@@ -4,8 +4,6 @@
 builds the tables and figures of `meshsim traffic`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Literal, TypeAlias

@@ -5,8 +5,6 @@ fibre to the point of presence (PoP). An access profile may add to it. Measureme
 Starlink's 15 s slots, and the minimum RTT in a slot is called its floor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, NamedTuple

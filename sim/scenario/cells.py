@@ -1,7 +1,5 @@
 """Parsers and checks that all readers of tables share: numbers, units, ids and times."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The spacecraft of a scenario's satellites, with the state in which they start."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Each choice uses its own random stream, so that adding one choice does not change the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """Checks of which timeline actions each driver supports, with the reasons for the others."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 from sim.scenario.actions import (

@@ -1,7 +1,5 @@
 """The error that is raised for an invalid scenario, with the key at which the mistake is."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

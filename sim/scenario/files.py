@@ -5,8 +5,6 @@
 `check_scenario` checks durations, times and combinations of keys.
 """
 
-from __future__ import annotations
-
 import ast
 import math
 import traceback

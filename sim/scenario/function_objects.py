@@ -4,8 +4,6 @@ A scenario is plain data, so it refers to each object as to a function in a file
 placeholder, which tells whoever repeats a saved run to put the function there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """The slots, memory, speed and storage of each node, from `[node]` and `[[hardware]]`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Files of orbits, bookings, workflows and jobs that a scenario names, on disk or inline."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 

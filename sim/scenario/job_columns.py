@@ -1,7 +1,5 @@
 """Finds the columns of a table that give the keys of a job, and reads their cells."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple

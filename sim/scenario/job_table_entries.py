@@ -4,8 +4,6 @@ Rows and DataFrames from Python become inline CSV files, so that one reader serv
 a run's folder and a sweep's workers receive them with the scenario.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta

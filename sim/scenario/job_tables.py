@@ -1,7 +1,5 @@
 """Reads a table of requests as jobs with arrival times, and scales their load."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

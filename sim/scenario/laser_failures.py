@@ -4,8 +4,6 @@ Each link has its own random values, which depend only on the seed and on the na
 Runs that differ in their routing rule, traffic or mode therefore have common random numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.base.mesh_tables import NodePair

@@ -4,8 +4,6 @@ The nodes never see this plan. They compute their own links, so a run also tests
 with it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The files of a simulated job with `reuse`: those of the earlier job, unless it changes them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The synthetic files of a scenario's jobs, which are stored as a client stores real ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

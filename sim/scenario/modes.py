@@ -8,8 +8,6 @@
   immediately and unchanged (sim/engine/fast_path.py).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from meshd.base.intake.functions import is_function_name

@@ -1,7 +1,5 @@
 """Resolution of the node names and wildcard patterns in a scenario to actual node names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress

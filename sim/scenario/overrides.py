@@ -1,7 +1,5 @@
 """Command-line overrides of a scenario's values, such as `--set link.loss=0.01`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from functools import cache

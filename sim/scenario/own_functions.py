@@ -4,8 +4,6 @@ When a scenario is opened, the source of these files is embedded in it. The scen
 trials of a sweep and the record of a run therefore include that source.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args

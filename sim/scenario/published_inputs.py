@@ -3,8 +3,6 @@
 The simulated user sees the files of every node, and the jobs of every running one, at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The key `over` of timeline actions: its region, and the satellites that are in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 

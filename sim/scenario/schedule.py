@@ -1,7 +1,5 @@
 """Expansion of a scenario's workload and timeline into a list of timed actions on named nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path

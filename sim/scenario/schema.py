@@ -1,7 +1,5 @@
 """The `Scenario` struct and its tables. Field names are the keys of a scenario's TOML file."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias, get_args
 
 import msgspec

@@ -3,8 +3,6 @@
 The heap driver uses them to choose the fastest simulation mode, and to prepare versions of the sky.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ They are part of the experiment: a sweep hashes them and sends them to its worke
 folder keeps a copy. `sim.drivers.scripts.script_loader` makes exactly these importable.
 """
 
-from __future__ import annotations
-
 import ast
 import site
 import sys

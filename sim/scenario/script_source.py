@@ -5,8 +5,6 @@ any time is spent on simulation. The analysis follows the argument into other fu
 script and of the modules beside it, wherever it is passed as a plain positional name.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass, field

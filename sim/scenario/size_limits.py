@@ -1,7 +1,5 @@
 """Refuses a job that is too large before its files are generated, and says what to use instead."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshd.base.intake.key_faults import KeyFault

@@ -1,7 +1,5 @@
 """Reads a time that a table splits over several columns, such as a date, a time and a time zone."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple

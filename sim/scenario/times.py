@@ -1,7 +1,5 @@
 """Converts the times that Python callers give: seconds, text, `timedelta` and `datetime`."""
 
-from __future__ import annotations
-
 import reprlib
 from datetime import UTC, datetime, timedelta
 from typing import Any, TypeAlias

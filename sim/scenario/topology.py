@@ -1,7 +1,5 @@
 """Construction of a scenario's nodes, contact plan and cables, which all drivers share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

@@ -5,8 +5,6 @@ true sky, with the code of `meshd elements`. The true sky therefore depends neit
 on how fast the versions spread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

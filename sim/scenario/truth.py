@@ -5,8 +5,6 @@ the seed. Each random choice is keyed by its pass, so that a sweep over the size
 the same passes in the same directions, and leaves the other errors as they are.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace

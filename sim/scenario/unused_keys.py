@@ -5,8 +5,6 @@ that has its default value gets no warning. The settings of the link policy are 
 `SettingUse`, as they are for commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cache

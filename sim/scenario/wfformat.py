@@ -4,8 +4,6 @@ A file has the graph of tasks and files in `workflow.specification`, and the mea
 run in `workflow.execution`. See https://github.com/wfcommons/WfFormat.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

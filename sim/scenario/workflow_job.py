@@ -5,8 +5,6 @@ to other shards or to the sink. Where a task exceeds that, shards of a milliseco
 data: they export its final outputs, hold the rest of a large output, or join its inputs.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace

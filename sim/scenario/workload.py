@@ -1,7 +1,5 @@
 """Synthetic input files and specs for the jobs and services of a scenario."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path

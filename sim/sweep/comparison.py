@@ -1,7 +1,5 @@
 """Compares groups of runs, metric by metric, and decides whether they differ significantly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

@@ -3,8 +3,6 @@
 A script can open any file, so its inputs are observed with an audit hook instead of declared.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -4,8 +4,6 @@ Each such run leaves a small file in place of its folder. The file stops countin
 succeeded, or when the scenario or the version of meshd has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path

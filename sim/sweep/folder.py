@@ -6,8 +6,6 @@ them, and all summaries are derived from them. Each run appears atomically (see
 (temporary folders of runs being written) or the `.set-aside` folder.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Builds a sweep's HTML report: medians and confidence intervals for each metric and setting."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from html import escape
 from math import isinf

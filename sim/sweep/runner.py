@@ -4,8 +4,6 @@
 resumes where it stopped. `sum_up` writes the table, summary and report for all runs in the folder.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Handles the signals with which batch systems end a job in the same way as Ctrl-C."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

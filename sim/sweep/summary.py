@@ -4,8 +4,6 @@
 functions of that result, so every process that finds the same runs writes the same bytes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path

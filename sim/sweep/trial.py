@@ -4,8 +4,6 @@ Any process with the same version of meshd can execute a trial, without access t
 files.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import tempfile

@@ -3,8 +3,6 @@
 Each local worker saves its own runs, so a finished run survives the death of the parent process.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

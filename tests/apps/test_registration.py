@@ -1,7 +1,5 @@
 """An application is one folder and one line: a daemon runs without any of them."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

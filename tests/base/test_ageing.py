@@ -1,7 +1,5 @@
 """Tests the eviction of old entries from caches."""
 
-from __future__ import annotations
-
 from meshd.base.ageing import KEPT_DAYS, AgeLimit
 
 

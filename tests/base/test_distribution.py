@@ -1,7 +1,5 @@
 """Advice to install a package names an installer that the environment has."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

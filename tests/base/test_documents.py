@@ -1,7 +1,5 @@
 """Every TOML format reports all errors with their lines, and says where a misplaced key belongs."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

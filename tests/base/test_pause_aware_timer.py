@@ -1,7 +1,5 @@
 """The timer that counts only time in which its process ran."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.pauses import CHECKS, STALL_NS, PauseAwareTimer

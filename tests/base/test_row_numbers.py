@@ -1,7 +1,5 @@
 """Every reader of tables gives the same result if pandas has saved the numbers of the rows too."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The lengths of waits: exponential backoff, and their stretching under a fast clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.waits import Backoff, Pace

@@ -5,8 +5,6 @@ replace those in docs/benchmarks.md, which explains how to read them. Baselines 
 same run as meshd, so ratios are more reliable than absolute times.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Compares the CPU time of the application in `alert_fleet` with that under the latest release."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 `python -m tests.bench.beacon_loss WORKLOAD SEED...` runs one workload with other seeds.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

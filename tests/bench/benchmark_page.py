@@ -1,7 +1,5 @@
 """Writes the output of a benchmark to docs/benchmarks.md, between its subject's markers."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Simulates the spread of one model from a ground station to every satellite of a shell."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from rich.console import Console

@@ -1,7 +1,5 @@
 """The events and the gossip that one shard costs in a large, busy constellation of whole nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from statistics import mean

@@ -1,7 +1,5 @@
 """Measures the peak memory of the commands that move a user's data, on a real daemon."""
 
-from __future__ import annotations
-
 import filecmp
 import os
 import shlex

@@ -4,8 +4,6 @@ Bytes are counted on the loopback interface, so the measurement runs in a networ
 own if it may create one. When run as a script, it prints the rows of its table as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 Its argument is a daemon's home. It reads one load from each line, and prints the latencies.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Measures the dashboard's CPU cost to the daemon, and to a browser without a GPU."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

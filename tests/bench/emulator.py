@@ -3,8 +3,6 @@
 The variable MESHD_LINK_TRACE names a measured trace for `--trace`. Without it, one is generated.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The CPU time of an episode and of a step of `sim.Simulation`, and the memory of many episodes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Measures the Python executor beside Dask, Ray and a process pool, each with two workers."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

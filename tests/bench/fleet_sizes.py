@@ -3,8 +3,6 @@
 `python -m tests.bench.fleet_sizes CODE SECONDS` measures one fleet in this process and prints JSON.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import statistics

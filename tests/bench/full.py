@@ -1,7 +1,5 @@
 """Measures the time and memory that the `full` driver needs to simulate complete daemons."""
 
-from __future__ import annotations
-
 import gc
 import resource
 import time

@@ -7,8 +7,6 @@ The arrivals are generated, unless the variable `AZURE_TRACE` names a CSV file f
 Azure LLM inference trace. Its rows hold an arrival in seconds and two counts of tokens.
 """
 
-from __future__ import annotations
-
 import csv
 import heapq
 import os

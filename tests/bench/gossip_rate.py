@@ -4,8 +4,6 @@ The satellite, its whole gossip neighbourhood, a stretch of its ring and its dis
 are whole nodes in the simulator. Every frame counts, with its headers and acknowledgements.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from dataclasses import replace

@@ -3,8 +3,6 @@
 It runs as a script under this commit and under an earlier one, so it imports no test code.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

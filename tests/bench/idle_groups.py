@@ -4,8 +4,6 @@ The counts repeat exactly. The release never sleeps, so its day is 24 times one 
 runs as a script with that release's source, so it imports the tests' helpers only in `show`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

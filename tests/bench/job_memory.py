@@ -4,8 +4,6 @@ Run it as `python -m tests.bench.job_memory`. Its arguments are the numbers of j
 prints a line of JSON. With `--level`, it shows whether memory still grows once the tables are full.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

@@ -5,8 +5,6 @@ differ by a third, so both take many turns, and the ratio is the median over nei
 a script, this file takes the measurement that each line of its input names.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Compares the job times of whole nodes with the oracle's and with the model's."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -6,8 +6,6 @@ second. `python -m tests.bench.kernel FORM NODES` measures one design in this pr
 JSON.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import math

@@ -1,7 +1,5 @@
 """Measures how much of a laser's rate a job's input gets, along a chain of simulated nodes."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

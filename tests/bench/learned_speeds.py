@@ -3,8 +3,6 @@
 `python -m tests.bench.learned_speeds SEED...` runs other seeds.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from dataclasses import replace

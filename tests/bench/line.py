@@ -1,7 +1,5 @@
 """Starts real daemons, one process each, and joins them in a line with standing links."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

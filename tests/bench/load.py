@@ -4,8 +4,6 @@ Each demand is a few steady flows between random satellites. The optimum is the 
 of `meshsim traffic --optimum links`. Only demands that single paths serve badly are kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count, islice
 from pathlib import Path

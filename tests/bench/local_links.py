@@ -1,7 +1,5 @@
 """Compares the delay and the rate of a slowed link of `meshd local` with those that were set."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -1,7 +1,5 @@
 """Times `meshd local up` in this commit and in the latest release, which take turns."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

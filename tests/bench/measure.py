@@ -1,7 +1,5 @@
 """Timing and table helpers that the benchmarks share."""
 
-from __future__ import annotations
-
 import gc
 import json
 import platform

@@ -4,8 +4,6 @@ Each part runs in a process of its own, whose peak resident memory the operating
 function in `PARTS` returns some rows of the table.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -4,8 +4,6 @@ The weights are sparse files of zeros. The run takes 18 GB of disk and 11 GB of 
 Linux, whose `/proc` tells a process's own memory from the pages of the files that it maps.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import subprocess

@@ -5,8 +5,6 @@ compared with the first. The CPU time covers contact prediction and simulation, 
 files. The memory is the peak of the process.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import sys
 import time

@@ -1,7 +1,5 @@
 """Simulates 1,000 moving clients of a served model for an hour, and compares with fibre."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from itertools import pairwise

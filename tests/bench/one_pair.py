@@ -4,8 +4,6 @@ All searches get the same random pairs of satellites of `spacex-odc` at the same
 turns, and must find paths of the same cost. The libraries search a graph that is built beforehand.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import sys

@@ -4,8 +4,6 @@ Each satellite manoeuvres 40 times a year. The manoeuvres of several days are co
 minutes, during which other satellites exchange packets and run jobs.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple

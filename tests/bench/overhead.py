@@ -1,7 +1,5 @@
 """Measures the overhead of jobs on real daemons, and their ping times under load."""
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

@@ -4,8 +4,6 @@ The daemons run in this process, in a line whose last link is a `slow_link`.
 `python -m tests.bench.overload DAEMONS` prints the outcome as JSON, and also runs on release 0.4.0.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Measures how long a coordinator takes to choose which of 1,584 satellites to probe."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, partial
 from random import Random

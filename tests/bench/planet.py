@@ -5,8 +5,6 @@ report. The earliest possible arrivals come from Skyfield's passes, not from mes
 `python -m tests.bench.planet 2h` runs a part of the day.
 """
 
-from __future__ import annotations
-
 import csv
 import resource
 import subprocess

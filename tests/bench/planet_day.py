@@ -7,8 +7,6 @@ urgent. Every four hours a station submits 20 shards of ten minutes, which only 
 Expectation: no node is declared dead, and no shard is placed twice.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

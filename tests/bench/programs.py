@@ -1,7 +1,5 @@
 """The CPU time of users' programs in simulated time. Each workload checks its own results."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Each run is a whole `meshsim run` with the default checks and samples, and without a run folder.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

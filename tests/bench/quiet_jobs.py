@@ -7,8 +7,6 @@ only what both have.
 Expectation: jobs take at most 5% longer than in the latest release.
 """
 
-from __future__ import annotations
-
 from random import Random
 from statistics import mean, median
 

@@ -7,8 +7,6 @@ experiment under two releases, so it uses only what both have.
 Expectation: none of the three takes over 5% longer than in the latest release.
 """
 
-from __future__ import annotations
-
 from random import Random
 from statistics import mean
 from typing import Any

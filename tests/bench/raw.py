@@ -4,8 +4,6 @@ The stream crosses one connection, or several with relays that only copy bytes. 
 relay is a process: `python -m tests.bench.raw listen MB`, `relay MB ADDRESS` or `write MB ADDRESS`.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Each runs a line of daemons, and the two take turns, so that other work on the machine hits both.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 from contextlib import ExitStack

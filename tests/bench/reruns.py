@@ -4,8 +4,6 @@ Every script appends a line to one log, so the counts do not rely on what either
 Snakemake is measured if the command `snakemake` is installed.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Measures the simulated day of `heartbeat_fleet`, alone or beside that of another checkout."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

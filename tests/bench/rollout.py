@@ -1,7 +1,5 @@
 """Simulates the update of a resident program on satellites that have no lasers."""
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Measures contact planning and route searches against SciPy, NetworkX and rustworkx."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx

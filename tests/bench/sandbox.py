@@ -1,7 +1,5 @@
 """Measures what each level of the sandbox adds to a tiny shard, in real worker processes."""
 
-from __future__ import annotations
-
 import io
 import statistics
 import tempfile

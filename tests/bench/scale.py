@@ -4,8 +4,6 @@ The graph is built directly as arrays, with one permanently open contact per lin
 tests.bench.scale NODES` measures one size in this process and prints JSON.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Measures the overhead of served models and tunnels on real daemons."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Simulates a file transfer between two nodes over one or more parallel relays."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

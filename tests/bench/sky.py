@@ -1,7 +1,5 @@
 """Measures propagation and catalogue parsing against sgp4 and NumPy, and the sky's graphs."""
 
-from __future__ import annotations
-
 import io
 import math
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 prints one line of JSON for each update.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Blob transfers and plain TCP copies go through the same relay, so that they can be compared.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

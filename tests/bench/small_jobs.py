@@ -3,8 +3,6 @@
 When run as a script, it prints its results as one JSON object.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import subprocess

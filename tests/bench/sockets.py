@@ -3,8 +3,6 @@
 `python -m tests.bench.sockets offer HOME ADDRESS NODE COUNT` runs the daemon that sends packets.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import statistics

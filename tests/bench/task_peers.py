@@ -4,8 +4,6 @@ Usage: `python task_peers.py meshd|dask|ray|processes WORKERS`. meshd uses the d
 `MESHD_HOME`. The script prints one JSON object, and imports only the system that it measures.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

@@ -3,8 +3,6 @@
 `python -m tests.bench.topology FILE` measures any file of orbital elements and prints JSON.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -5,8 +5,6 @@ The systems take turns with the same files, and every received byte is checked o
 time. kubo is left out unless `ipfs` is on the PATH.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

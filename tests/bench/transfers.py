@@ -1,7 +1,5 @@
 """Measures blob transfers over slow links: against plain TCP, and over one and three paths."""
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

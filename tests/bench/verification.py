@@ -1,7 +1,5 @@
 """Measures the CPU time that verifying stored blobs takes, with their files in the page cache."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import time

@@ -5,8 +5,6 @@ upset, which gives a different wrong output each time. Faulty nodes all return t
 output. Messages take no time, and each run takes one second.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from random import Random
 from typing import NamedTuple

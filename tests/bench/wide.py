@@ -1,7 +1,5 @@
 """Measures how many satellites one job uses on whole nodes, and how long the job takes."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 The benchmark `wide-releases` runs this file under two releases, so it uses only what both have.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

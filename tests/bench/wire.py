@@ -1,7 +1,5 @@
 """Measures packet encoding and authentication against the bare libraries for that work."""
 
-from __future__ import annotations
-
 import hmac
 import os
 

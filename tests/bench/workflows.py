@@ -3,8 +3,6 @@
 `python -m tests.bench.workflows FILE...` replays other files of wfcommons/WfInstances.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from math import ceil

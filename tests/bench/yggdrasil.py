@@ -4,8 +4,6 @@ Three nodes run in new network namespaces, which have no path to any other netwo
 are each other, and multicast discovery is off.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Fixtures with four real daemons per session: a chain alice - bob - carol, and dave alone."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ One server process imports the modules that commands use, and then forks once pe
 that need a fresh interpreter or send signals run `python -m meshd.cli` instead.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

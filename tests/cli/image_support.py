@@ -1,7 +1,5 @@
 """Tells whether a real daemon can run container images."""
 
-from __future__ import annotations
-
 import platform
 
 from meshd.client import Mesh

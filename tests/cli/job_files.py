@@ -1,7 +1,5 @@
 """A sample job file for the tests of commands, and a function that writes such files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 ECHO = """

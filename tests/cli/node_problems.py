@@ -1,7 +1,5 @@
 """Fills the store of a real daemon, and reads the problems that a node reports."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checks a response of the control API against its OpenAPI description."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from jsonschema import Draft202012Validator

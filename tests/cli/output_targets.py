@@ -4,8 +4,6 @@ Each function gets an empty folder, a file ending, and a function that writes to
 the bytes that have arrived.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from concurrent.futures import ThreadPoolExecutor

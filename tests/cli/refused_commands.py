@@ -1,7 +1,5 @@
 """An assertion about how a command reports that it was refused."""
 
-from __future__ import annotations
-
 from tests.cli.conftest import CommandRun
 
 

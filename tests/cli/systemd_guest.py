@@ -4,8 +4,6 @@ The guest is User-mode Linux, an ordinary process without a network. It sees thi
 read-only, and one writable folder as /mnt. Its kernel has no Landlock.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,9 +1,8 @@
 """`AsyncMesh` offers each method of `Mesh`, with the same arguments and the same docstring."""
 
-from __future__ import annotations
-
 import inspect
 import pydoc
+from annotationlib import Format
 
 import pytest
 
@@ -34,13 +33,13 @@ def test_every_method_has_an_asynchronous_twin_or_a_reason() -> None:
 def test_a_twin_has_the_signature_and_the_docstring_of_its_method(name: str) -> None:
     blocking = getattr(Mesh, name)
     twin = getattr(AsyncMesh, name)
-    expected = inspect.signature(blocking)
+    expected = inspect.signature(blocking, annotation_format=Format.STRING)
     if expected.return_annotation.startswith("Generator["):
         assert inspect.isasyncgenfunction(twin)
         expected = expected.replace(return_annotation=f"Async{expected.return_annotation}")
     else:
         assert inspect.iscoroutinefunction(twin)
-    assert inspect.signature(twin) == expected
+    assert inspect.signature(twin, annotation_format=Format.STRING) == expected
     assert (twin.__qualname__, twin.__doc__) == (f"AsyncMesh.{name}", blocking.__doc__)
 
 

@@ -1,7 +1,5 @@
 """A cancelled call of `AsyncMesh` frees its thread and its socket, even if no answer ever comes."""
 
-from __future__ import annotations
-
 import inspect
 import socket
 import threading

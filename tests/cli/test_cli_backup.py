@@ -1,7 +1,5 @@
 """Tests `meshd backup`, `meshd restore` and `meshd up --restored` with real daemons."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

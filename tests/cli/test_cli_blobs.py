@@ -1,7 +1,5 @@
 """Tests `meshd blob put`, `ls` and `get`, which writes either the whole blob or nothing."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests `--catalog` with every file format, with several files, and with folders."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

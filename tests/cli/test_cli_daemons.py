@@ -1,7 +1,5 @@
 """Tests the output and errors of commands that talk to real daemons."""
 
-from __future__ import annotations
-
 import json
 import signal
 import stat

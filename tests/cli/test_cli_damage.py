@@ -1,7 +1,5 @@
 """Tests recovery from lost files in a home folder, and the escaping of control characters."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

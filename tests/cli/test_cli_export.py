@@ -1,7 +1,5 @@
 """Tests that `meshd export` writes files atomically, needs a new folder, and reports errors."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Daemons and commands for a fleet without lasers, whose stations are joined by fibre."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

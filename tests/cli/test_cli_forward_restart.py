@@ -1,7 +1,5 @@
 """Port forwards keep their ports when their daemon restarts."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Tests `--help`, `--version`, and tab completion in real shells."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

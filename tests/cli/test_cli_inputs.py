@@ -3,8 +3,6 @@
 `make test ARGS='-vv -n 0 -k bad_input'` lists the inputs with their codes.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The names of jobs and of their inputs, the filters of `job ls`, and the prints of scripts."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.client import Job, Mesh

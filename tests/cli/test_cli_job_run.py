@@ -1,7 +1,5 @@
 """Tests `meshd job run` and `meshd job retry` with the habits of a shell user."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the `meshd job` commands: submitting, running on other nodes and fetching results."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import time

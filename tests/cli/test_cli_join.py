@@ -1,7 +1,5 @@
 """Tests of joining a closed mesh with a token, and of changing a running mesh's operator."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Real daemons follow the replacement of their operator's key, and the merge of two meshes."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests a ledger with guardians on five real daemons, of which the first is killed for good."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests letters between real daemons, including daemons that are killed during delivery."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests of `meshd local up` and `meshd local down`."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of the faults of `meshd local`, on a diamond of real daemons. None of them needs root."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of `meshd drain`, `undrain` and `restart` on a daemon in the background."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`meshd model update` replaces a model on real daemons while a client uses it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

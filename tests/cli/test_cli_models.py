@@ -1,7 +1,5 @@
 """Tests exported ONNX models, whole and split, against onnxruntime run on the same files."""
 
-from __future__ import annotations
-
 import csv
 import json
 from collections.abc import Iterator

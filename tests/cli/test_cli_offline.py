@@ -1,7 +1,5 @@
 """Tests commands without a daemon: offline routes, job files, joined results and lazy imports."""
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

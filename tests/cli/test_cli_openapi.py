@@ -1,7 +1,5 @@
 """Tests a live daemon's responses against the OpenAPI description of the control API."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

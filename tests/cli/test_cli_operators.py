@@ -1,7 +1,5 @@
 """Tests open mode and `meshd operator`: keys, certificates, revocations and capabilities."""
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the files which programs write to `out/` come back through real daemons."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests jobs with typical user programs, input files and result formats on real daemons."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing

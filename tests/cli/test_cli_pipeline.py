@@ -1,7 +1,5 @@
 """Tests a pipelined model on real daemons, one of which is killed while running its stage."""
 
-from __future__ import annotations
-
 import io
 import os
 import signal

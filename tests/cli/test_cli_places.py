@@ -1,7 +1,5 @@
 """Tests that `meshd job plan` and `explain` show each placement with a reason for each node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

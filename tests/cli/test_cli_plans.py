@@ -1,7 +1,5 @@
 """Tests of `meshd export` and `meshd route` on an imported contact plan."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from pathlib import Path

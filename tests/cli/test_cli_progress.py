@@ -1,7 +1,5 @@
 """Tests the progress line that `meshd job submit` and `watch` show on a terminal."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -1,7 +1,5 @@
 """The `meshd file` commands, and jobs on published files, with real daemons."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

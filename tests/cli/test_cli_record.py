@@ -1,7 +1,5 @@
 """Tests that replaying a `meshd up --record` recording reproduces the daemon's decisions."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

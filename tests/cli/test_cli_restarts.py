@@ -1,7 +1,5 @@
 """Tests settings that persist across restarts, and reports on names, clocks and copied homes."""
 
-from __future__ import annotations
-
 import plistlib
 import re
 import shutil

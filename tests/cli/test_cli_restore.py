@@ -1,7 +1,5 @@
 """Tests that `meshd up` and `meshd doctor` report what did not come back after a restart."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from pathlib import Path

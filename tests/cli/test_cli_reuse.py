@@ -1,7 +1,5 @@
 """`--reuse` on real daemons."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.client import Job, Mesh

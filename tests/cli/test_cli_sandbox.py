@@ -1,7 +1,5 @@
 """The options --sandbox, --share and --network on real daemons."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 

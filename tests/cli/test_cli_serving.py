@@ -1,7 +1,5 @@
 """Tests `meshd model` and `meshd tunnel` from the command line."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

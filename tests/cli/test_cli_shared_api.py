@@ -1,7 +1,5 @@
 """Tests that every control API request over TCP needs a capability that allows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection

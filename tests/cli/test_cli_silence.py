@@ -1,7 +1,5 @@
 """Tests that a neighbour detects a daemon frozen by SIGSTOP, and reconnects after SIGCONT."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

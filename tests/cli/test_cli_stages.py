@@ -1,7 +1,5 @@
 """Tests multi-stage and WebAssembly jobs on real daemons, through the CLI and Python client."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tests that tables drop optional columns to fit a width of 100 characters."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cli.output import table_lines

@@ -1,7 +1,5 @@
 """Tests `meshd route` with timelines, disjoint paths, explanations, plots and contact plans."""
 
-from __future__ import annotations
-
 import csv
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of the commands that issue, list and revoke access tokens."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

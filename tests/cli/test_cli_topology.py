@@ -1,7 +1,5 @@
 """Tests the metrics of `meshd topology`, saving a plan, and comparing with a saved plan."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

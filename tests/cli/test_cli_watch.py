@@ -1,7 +1,5 @@
 """Tests the monitoring of a daemon: events, metrics, `meshd doctor` and systemd notifications."""
 
-from __future__ import annotations
-
 import getpass
 import json
 import os

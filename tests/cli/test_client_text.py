@@ -1,9 +1,8 @@
 """Every method of the clients sends text as it was given, or refuses it in plain words."""
 
-from __future__ import annotations
-
 import inspect
 import re
+from annotationlib import Format
 from collections.abc import Iterator
 
 import pytest
@@ -54,7 +53,7 @@ def _with_one_resident(get):
 
 
 SIGNATURES = {
-    name: inspect.signature(member)
+    name: inspect.signature(member, annotation_format=Format.STRING)
     for name, member in inspect.getmembers(Mesh, inspect.isfunction)
     if not name.startswith("_")
 }

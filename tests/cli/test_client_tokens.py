@@ -1,7 +1,5 @@
 """Tests that a client keeps its token, and never drops one in silence."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands print a delay in a unit that fits it."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cli.output import format_ms

@@ -1,7 +1,5 @@
 """`meshd operator sign`, `renew` and `revoke` reach real daemons without a command on them."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Tests that `meshd up --detach` waits for a starting daemon only while it makes progress."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 from pathlib import Path

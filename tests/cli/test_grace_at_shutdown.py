@@ -1,7 +1,5 @@
 """A daemon that shuts down gives its commands their grace period."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

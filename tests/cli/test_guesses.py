@@ -1,7 +1,5 @@
 """Tests the commands, options and values that people try because other tools have them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

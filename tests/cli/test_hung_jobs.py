@@ -1,7 +1,5 @@
 """Tests what the commands show of a job that hangs or fails on another daemon."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An image works wherever a command does, on real daemons, and its layers cross a link once."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of what real daemons tell a submitter about a job's guardians and its id."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """Tests the removal of jobs from the command line and from Python, and the space that it frees."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The commands that work without a daemon, on the million satellites of `spacex-odc`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of what a sender is told while it waits for the receipt of a letter."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from meshd.client.machine import ClientMachine

@@ -1,7 +1,5 @@
 """Tests that a command which only asks a daemon imports little, since imports are its main cost."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

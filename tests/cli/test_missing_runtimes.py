@@ -1,7 +1,5 @@
 """A real daemon whose environment lacks onnxruntime or wasmtime takes only the other work."""
 
-from __future__ import annotations
-
 import site
 import subprocess
 import venv

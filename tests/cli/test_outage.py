@@ -1,7 +1,5 @@
 """Tests of `meshd outage` and `meshd conjunctions --schedule` on a daemon in the background."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

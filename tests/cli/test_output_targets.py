@@ -1,7 +1,5 @@
 """Every command that writes a file takes the targets that any Unix tool takes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

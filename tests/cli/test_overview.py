@@ -1,7 +1,5 @@
 """Tests of the list of commands that `meshd --help` prints without importing them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A node's problems are shown at another daemon, as text, with the age of their report."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

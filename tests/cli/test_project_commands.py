@@ -1,7 +1,5 @@
 """The commands `diff` and `apply`, and the tables that `run` and `update` read."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

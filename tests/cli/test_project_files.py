@@ -1,7 +1,5 @@
 """Which files of a project are sent, and what is said of its dependencies and its Python."""
 
-from __future__ import annotations
-
 import io
 import tomllib
 from pathlib import Path

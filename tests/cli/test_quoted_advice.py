@@ -1,7 +1,5 @@
 """A command that a message advises can be pasted into a shell."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

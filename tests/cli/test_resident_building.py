@@ -1,7 +1,5 @@
 """The checks and blobs of a resident program, which the client makes before it sends anything."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The child processes of a resident program on a daemon behave as they do under systemd."""
 
-from __future__ import annotations
-
 import psutil
 import pytest
 

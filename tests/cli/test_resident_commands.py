@@ -1,7 +1,5 @@
 """The `meshd resident` commands and their API, on real daemons and in simulated rollouts."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cli.resident_report import print_listing, print_logs, print_rollout, print_summary

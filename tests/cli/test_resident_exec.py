@@ -1,7 +1,5 @@
 """`meshd resident exec` on real daemons, one of which has a disk that is full to its last byte."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The table of a resident program in pyproject.toml, for commands and for Python calls."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path

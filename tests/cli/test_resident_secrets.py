@@ -1,7 +1,5 @@
 """No reading command or route of a real daemon shows the secret of a resident program."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

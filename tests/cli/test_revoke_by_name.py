@@ -1,7 +1,5 @@
 """Tests that `meshd operator revoke` takes a node's name or site, and never guesses."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A result that was saved but not released is not saved twice after its daemon has restarted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

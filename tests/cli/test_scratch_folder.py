@@ -1,7 +1,5 @@
 """A command that a signal ends leaves no scratch folder behind."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

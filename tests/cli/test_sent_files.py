@@ -1,7 +1,5 @@
 """The warning of a retry about local files that have changed since the submission."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

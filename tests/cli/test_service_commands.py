@@ -1,7 +1,5 @@
 """What the service commands send and print, before a daemon with prepared answers."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests shards with several cores or much memory on real daemons, as users submit them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

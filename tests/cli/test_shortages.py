@@ -1,7 +1,5 @@
 """Tests real daemons in control groups that leave them little memory or few tasks."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

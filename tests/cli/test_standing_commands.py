@@ -1,7 +1,5 @@
 """The `meshd standing` commands, their API and the Python client, on real daemons."""
 
-from __future__ import annotations
-
 import io
 import json
 from itertools import islice

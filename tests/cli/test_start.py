@@ -1,7 +1,5 @@
 """Tests that Ctrl-C is handled cleanly while a command is still importing its modules."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`Mesh.start_service` and `meshd service run` make the same request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

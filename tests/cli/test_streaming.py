@@ -1,7 +1,5 @@
 """Commands hold little of a user's data in memory, and never pass off damaged data as whole."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

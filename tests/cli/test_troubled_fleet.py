@@ -1,7 +1,5 @@
 """What `meshd top` and `meshd resident` show of nodes that are sick, gone or taken out."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from meshd.cli.resident_report import print_listing, print_summary

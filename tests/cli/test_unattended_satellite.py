@@ -1,7 +1,5 @@
 """Real daemons pass ten times their disk limit through a standing job, with faults on the way."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

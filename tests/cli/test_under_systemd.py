@@ -1,7 +1,5 @@
 """Tests that one job cannot take its daemon with it, under real systemd and cgroup v2."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cli.systemd_guest import run_in_guest

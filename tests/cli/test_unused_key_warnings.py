@@ -1,7 +1,5 @@
 """Tests that `meshsim run` and `meshsim sweep` print the warnings about keys without effect."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

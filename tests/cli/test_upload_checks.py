@@ -1,7 +1,5 @@
 """Checks that a new file is hashed only by the daemon, and that no check is lost by that."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the rule that calls a disk sick, slow or sound."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -7,8 +7,6 @@ A file's CPU time includes that of its child processes. A daemon that has detach
 more, and shows only in the wall time.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import statistics

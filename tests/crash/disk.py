@@ -7,8 +7,6 @@ synced or, as on journalling file systems, once a newly created file has itself 
 That also settles the deletion of an earlier file with the same name, which had to come first.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Every prefix of the stores' disk operations is a crash point. Each point gives t
 after a killed process, and one after a power loss, which reveals bugs that a kill cannot.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

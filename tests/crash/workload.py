@@ -4,8 +4,6 @@ Run it as `python workload.py HOME SYNCHRONOUS` with the recorder library preloa
 appended to the file `acknowledged` after each write has been confirmed as durable, never before.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sys

@@ -1,7 +1,5 @@
 """Calls a blocking function, such as a method of the client, from a trio test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Sends a request to a real daemon as a libp2p client would."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

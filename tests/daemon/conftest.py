@@ -1,7 +1,5 @@
 """Fixtures that run real daemons in the test process, each on loopback TCP with its own home."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Submits jobs to real daemons, with predicates for what a test waits for."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Counts the links of a real daemon that are ready."""
 
-from __future__ import annotations
-
 from meshd.daemon.daemon import Daemon
 
 

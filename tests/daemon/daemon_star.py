@@ -1,7 +1,5 @@
 """Starts a station and two nodes as real daemons, linked in a star."""
 
-from __future__ import annotations
-
 from meshd.daemon.daemon import Daemon
 from meshd.host.config import Config
 from tests.daemon.conftest import DaemonGroup, until

@@ -3,8 +3,6 @@
 Run `python -m tests.daemon.earlier_release VERSION` once per release to write its fixture.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Sample element sets, newer versions of them, and their encoding as OMM files."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Creates operators, and starts real daemons with certificates from them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Publishes versions of the sky at real daemons, and reads which satellites they plan with."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A driver for a single node, and fake ports to run it with."""
 
-from __future__ import annotations
-
 import trio
 
 from meshd.core import RunShard

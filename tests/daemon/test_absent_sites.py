@@ -1,7 +1,5 @@
 """A daemon's route names the sites on it that have no node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import httpx

@@ -1,7 +1,5 @@
 """Tests that every GET of a live daemon's API returns the type that its handler declares."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, get_args, get_origin

@@ -1,7 +1,5 @@
 """Tests that a daemon reports, and survives, too many clients and a full or locked store."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests that a killed program resumes from its last checkpoint."""
 
-from __future__ import annotations
-
 import os
 import signal
 from dataclasses import replace

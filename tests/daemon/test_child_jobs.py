@@ -1,7 +1,5 @@
 """Child jobs and zone summaries in real daemons, which are all the aggregators of a small ring."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests of the clients' calls for links, routes and events, against real daemons."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

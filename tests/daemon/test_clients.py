@@ -1,7 +1,5 @@
 """Tests that libp2p clients get the same answers as the control socket gives, and no more."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests whose clock a daemon's status and `meshd doctor` blame for a large offset."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

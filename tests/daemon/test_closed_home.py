@@ -1,7 +1,5 @@
 """The trust files that a daemon writes for itself, and the personal operator behind them."""
 
-from __future__ import annotations
-
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that a real daemon tells its node of the retirements in the versions that it holds."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Flags override MESHD_* variables, config.toml and defaults, and invalid values are reported."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

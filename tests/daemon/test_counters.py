@@ -1,7 +1,5 @@
 """Tests that every Prometheus counter only grows while a daemon runs, in bounded series."""
 
-from __future__ import annotations
-
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 

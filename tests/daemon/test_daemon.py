@@ -1,7 +1,5 @@
 """Tests of daemons on real sockets, disks and workers: routing, jobs, restarts and refusals."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests of `meshd up --access`, which puts a daemon behind an emulated user terminal."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

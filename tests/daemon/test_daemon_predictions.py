@@ -1,7 +1,5 @@
 """What a daemon predicts for users and for its dashboard, with a contact plan and in a lattice."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

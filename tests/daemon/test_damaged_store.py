@@ -1,7 +1,5 @@
 """A daemon whose store is damaged starts, and other nodes learn of the loss."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.daemon.health import node_problems

@@ -1,7 +1,5 @@
 """Counts the passes that a job makes over its data, and tests the checks that remain."""
 
-from __future__ import annotations
-
 import os
 import zlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests what a daemon reports about its disk space, and about damage to its blobs."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

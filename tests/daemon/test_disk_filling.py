@@ -1,7 +1,5 @@
 """A daemon tells its node of a disk that is filling, and of the end of that problem."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests that a driver notices a hanging disk, and that nothing waits for that disk for ever."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 

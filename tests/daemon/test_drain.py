@@ -1,7 +1,5 @@
 """Tests of `drain` and `undrain`: the whole mesh sees a drain, and work moves off the node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

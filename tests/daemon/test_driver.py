@@ -1,7 +1,5 @@
 """Tests of the driver's event loop: backpressure, the ordering of commits, and delayed acks."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 import trio.testing

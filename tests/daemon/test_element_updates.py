@@ -1,7 +1,5 @@
 """Tests that element updates are planned ahead, take effect at their tick and survive a restart."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """Tests what users are told of failed shards, of nodes that have left, and of full stores."""
 
-from __future__ import annotations
-
 import pytest
 from trio.to_thread import run_sync
 

@@ -1,7 +1,5 @@
 """Real daemons on loopback treat their passes as a forecast."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

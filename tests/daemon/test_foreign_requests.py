@@ -1,7 +1,5 @@
 """Real daemons refuse requests about another operator's work, and say who has ended a job."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from pathlib import Path

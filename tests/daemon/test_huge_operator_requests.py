@@ -1,7 +1,5 @@
 """Tests that numbers beyond 64 bits in an operator's request do not end a daemon that records."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the message that explains a stalled job, which is empty while the job progresses."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

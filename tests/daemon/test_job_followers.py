@@ -1,7 +1,5 @@
 """Tests what a live daemon tells the followers of its jobs, and what they cost it."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from pathlib import Path
 from typing import Any

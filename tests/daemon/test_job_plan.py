@@ -1,7 +1,5 @@
 """Tests of the nodes, times and energy that `meshd job plan` predicts."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Tests how a daemon returns the results of jobs, accounts for their space, and removes them."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

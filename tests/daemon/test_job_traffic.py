@@ -1,7 +1,5 @@
 """Tests the traffic that `meshd job show` reports against the bytes that simulated links carry."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from functools import cache

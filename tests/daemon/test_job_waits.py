@@ -1,7 +1,5 @@
 """Tests of what a waiting job says, against the times at which a simulated mesh starts it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests what daemons tell a user about a job that its home has lost in a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

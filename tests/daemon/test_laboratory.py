@@ -1,7 +1,5 @@
 """Cables and injected faults hold between daemons that share nothing but a folder."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Tests that large blobs cross three real hops intact, share the links, and resume after kills."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

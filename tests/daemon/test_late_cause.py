@@ -1,7 +1,5 @@
 """A real daemon says why a job has missed its deadline."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

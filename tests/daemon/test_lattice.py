@@ -1,7 +1,5 @@
 """Real daemons along one path of `spacex-odc`, whose other million satellites never answer."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import closing
 from itertools import pairwise

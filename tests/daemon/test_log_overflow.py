@@ -1,7 +1,5 @@
 """Tests that the reader of a job's log is told when the log has dropped text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import SimpleNamespace
 

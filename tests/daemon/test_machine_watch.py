@@ -1,7 +1,5 @@
 """Tests of machine sleep, clock steps and address changes, simulated with injected clocks."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Tests that a name means the living node when a node of the same name is gone."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.cluster import Cluster

@@ -1,7 +1,5 @@
 """Tests of a mesh closed by operators: admission, revocation and who may publish elements."""
 
-from __future__ import annotations
-
 import stat
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Tests of planned outages among real daemons that have standing links."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Real daemons keep a slow link useful while it is offered ten times its rate."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The record of passes matches links with predictions. Expected values are worked out by hand."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Complete daemons record passes that differ from their plan, and keep the record on disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

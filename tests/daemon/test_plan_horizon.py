@@ -1,7 +1,5 @@
 """Tests that a daemon's plan grows on demand, within its limits, and keeps its links."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A renewed plan still has the passes whose links may be up."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 from dataclasses import replace
 

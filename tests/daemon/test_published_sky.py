@@ -1,7 +1,5 @@
 """Tests of publishing versions of the sky on real daemons, and of planning with them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A test that a service over London is handed over between real daemons, at 60 times real speed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests how daemons admit, plan and run jobs in named regions, on a simulated network."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

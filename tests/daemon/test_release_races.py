@@ -1,7 +1,5 @@
 """Tests that a release spares a blob that is stored again before the node can know of it."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests what a daemon says about letters and outputs that cannot leave it."""
 
-from __future__ import annotations
-
 import pytest
 from trio.to_thread import run_sync
 

@@ -1,7 +1,5 @@
 """Tests that real daemons start with booked passes, and follow changes to them during a job."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

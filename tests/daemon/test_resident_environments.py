@@ -1,7 +1,5 @@
 """A real daemon deletes the Python environments that no version of a resident program needs."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.python_version import python_platform, python_version

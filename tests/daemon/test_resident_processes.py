@@ -1,7 +1,5 @@
 """A daemon starts, limits and ends the real processes of resident programs."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import asynccontextmanager

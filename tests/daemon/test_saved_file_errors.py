@@ -1,7 +1,5 @@
 """A saved file is not given up because of an error that passes."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests the explanation of a service's failed turn."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.services.service import Service, ServiceRow

@@ -1,7 +1,5 @@
 """Tests that a stalled service gives the reason in its status and in errors to its callers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that every waiting shard of a simulated mesh has a reason."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of graceful shutdown: other nodes take over at once and do not treat it as a crash."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests of the publications that make no version, and of versions that cannot be planned."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

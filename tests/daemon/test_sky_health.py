@@ -1,7 +1,5 @@
 """What status, doctor, metrics and the dashboard's scene say about the health of a daemon's sky."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A blob that was fetched for a client, such as a service's state, stays while it is being read."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

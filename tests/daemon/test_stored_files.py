@@ -1,7 +1,5 @@
 """A file that a user has stored stays until it is released, unlike an upload for a job."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

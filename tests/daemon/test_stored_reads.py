@@ -1,7 +1,5 @@
 """Tests that a daemon shows its users nothing that a crash would take back."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, contextmanager
 

@@ -1,7 +1,5 @@
 """Real daemons measure a thin standing link, and keep it up while it carries a large packet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A daemon derives its transfer budget at its start, unless a setting gives one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a job is refused at once if no current member of the mesh can run it."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.daemon.api.schema.jobs import SubmitJobRequest

@@ -1,7 +1,5 @@
 """Tests that this release can take over the home of a daemon of an earlier release."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from pathlib import Path
 

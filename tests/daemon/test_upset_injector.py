@@ -1,7 +1,5 @@
 """Tests that an injected upset flips one bit, and that jobs that verify results stay correct."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Tests that a daemon's usage report agrees with its jobs' receipts, and says what it covers."""
 
-from __future__ import annotations
-
 import csv
 import io
 

@@ -1,7 +1,5 @@
 """A request that waits for a node says why, and a failed fetch repeats the cause."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.client import Job, MeshError, Placement

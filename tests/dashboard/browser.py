@@ -1,7 +1,5 @@
 """A real headless Chromium on the page. It must log no error, and ask no other machine."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """An HTTP client that is authorized at the dashboard's server."""
 
-from __future__ import annotations
-
 import httpx
 
 

@@ -1,7 +1,5 @@
 """Finds what a browser cuts off in the page, both in its elements and on its canvases."""
 
-from __future__ import annotations
-
 from playwright.sync_api import FrameLocator, Page
 
 PARTS = "html, header, #facts, #time, #ahead, #why"

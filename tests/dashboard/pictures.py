@@ -3,8 +3,6 @@
 `python -m tests.dashboard.pictures million` takes only the picture of a million satellites.
 """
 
-from __future__ import annotations
-
 import io
 import subprocess
 import sys

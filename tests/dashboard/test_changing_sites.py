@@ -1,7 +1,5 @@
 """The page follows a launch, a retirement and a new station without a reload."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

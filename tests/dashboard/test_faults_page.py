@@ -1,7 +1,5 @@
 """The page draws the cut and slowed links of a local mesh, and lists them on a small screen."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

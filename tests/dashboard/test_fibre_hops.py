@@ -1,7 +1,5 @@
 """The page gives a hop between two ground stations the delay that the router gives its fibre."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The page's buttons for jobs, pressed on a local mesh and compared with the commands."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The page of a daemon among a million satellites, in a real browser."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

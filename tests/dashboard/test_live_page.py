@@ -1,7 +1,5 @@
 """Every panel and action of the page on real daemons, in a real browser."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """The page's buttons change a local mesh, and the page then shows what the commands show."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass

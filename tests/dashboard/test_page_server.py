@@ -1,7 +1,5 @@
 """Who gets what from the dashboard's server, and `meshd top`. No browser is needed."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import os

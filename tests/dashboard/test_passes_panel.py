@@ -1,7 +1,5 @@
 """A daemon shows the passes that it had saved, in its command and on its page."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finished runs in the page: served, inside their report, and as release 0.1.0 left them."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The page lists a node's problems as text, and gives the advice in the node's panel."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The regions of a live daemon, and a job that waits for its satellite, in a real browser."""
 
-from __future__ import annotations
-
 import io
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The dashboard streams downloads and uploads, and never passes off a part as the whole."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """The page shows the rollout of a resident program, with its metrics and its error as text."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

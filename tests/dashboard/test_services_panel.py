@@ -1,7 +1,5 @@
 """The page shows a served model, its client and its handover."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

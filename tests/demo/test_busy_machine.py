@@ -1,7 +1,5 @@
 """Tests that the demo finishes on a machine that has other work."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests the main demo end to end: 72 daemons on real sockets, a route, and a killed satellite."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the digits example is accurate, reproducible and independent of batch size."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that Ctrl-C ends a demo, and that nothing on the way out waits for ever."""
 
-from __future__ import annotations
-
 import signal
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests the demo of a million satellites end to end, with real daemons along one path."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the region demo with real daemons, at 60 times real time, through one handover."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

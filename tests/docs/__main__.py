@@ -1,7 +1,5 @@
 """Write the manual's generated pages, error codes and line counts, as `make docs` does first."""
 
-from __future__ import annotations
-
 import sys
 
 from meshd.cli.event_kinds import CODES_FILE

@@ -5,8 +5,6 @@ block below `<!-- file: PATH -->` is a file that the reader saves. A command who
 "Ctrl-C ends it" keeps running, as in another terminal, until a block begins with `^C`.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The error codes that nodes send to each other and to libp2p clients."""
 
-from __future__ import annotations
-
 WIRE_CODES: dict[str, tuple[str, str]] = {
     "bad-message": (
         "decoder",

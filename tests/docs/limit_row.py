@@ -1,7 +1,5 @@
 """Defines a row of the limits page."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """Lists the limits of the network and of its daemons."""
 
-from __future__ import annotations
-
 from tests.docs.limit_row import Limit
 
 PACKETS = (

@@ -1,7 +1,5 @@
 """Lists the limits of constellations, routes and studies."""
 
-from __future__ import annotations
-
 from tests.docs.limit_row import Limit
 
 CONSTELLATIONS = (

@@ -1,7 +1,5 @@
 """Lists the limits of jobs, images, executors and served models."""
 
-from __future__ import annotations
-
 from tests.docs.limit_row import Limit
 
 JOBS = (

@@ -1,7 +1,5 @@
 """Helpers for the generated pages: Markdown formatting, and reading values from the source."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

@@ -8,8 +8,6 @@ apart from wall times and rates. A line `...` stands for any number of omitted l
 `pytest` must pass and fail as many tests as the page shows.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

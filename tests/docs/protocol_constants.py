@@ -1,7 +1,5 @@
 """The constants of the protocol, with their values and meanings as the code defines them."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

@@ -1,7 +1,5 @@
 """Writes the table at the end of the security reference, from the one that the tests check."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from tests.daemon.access.access_table import ALLOWED, CALLERS

@@ -1,7 +1,5 @@
 """Generates the command reference, `docs/reference/cli.md`, from the Typer applications."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import cache

@@ -1,10 +1,9 @@
 """Generates the page of the client's methods from their signatures and docstrings."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
@@ -107,7 +106,7 @@ def _describe(documented: Any, function: Callable[..., Any]) -> list[str]:
 
 def _usage(name: str, function: Callable[..., Any]) -> str:
     """Return a signature without `self`, with one argument on each line if it is long."""
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     result = signature.return_annotation
     if isinstance(getattr(Mesh, name, None), property):
         return f"{name}: {result}"

@@ -1,7 +1,5 @@
 """Generates the configuration page from the fields and docstrings of `Config`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

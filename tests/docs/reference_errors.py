@@ -4,8 +4,6 @@
 message describes one specific failure, whereas this table describes each code in general.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Collection

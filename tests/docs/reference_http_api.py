@@ -1,7 +1,5 @@
 """Generates the HTTP API page from the OpenAPI document and the docstrings of its records."""
 
-from __future__ import annotations
-
 import json
 from importlib import import_module
 from pkgutil import iter_modules

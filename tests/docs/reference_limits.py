@@ -1,7 +1,5 @@
 """Generates the limits page. Values are read from the code, so the page cannot go stale."""
 
-from __future__ import annotations
-
 from tests.docs import limits_mesh, limits_orbits, limits_work
 from tests.docs.limit_row import Limit
 from tests.docs.markdown_tables import code, constant, page, table, with_units

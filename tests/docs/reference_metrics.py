@@ -1,7 +1,5 @@
 """Generates the metrics page from the calls in the daemon's source that define metrics."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Generated pages of the manual, each with the function that writes it from the code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -4,13 +4,12 @@ The descriptions are the docstrings of the modules, structs and fields in `proto
 are copied from `tests/protocols/vectors.json`, and are never computed.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import json
 import re
 import textwrap
+from annotationlib import Format
 from collections.abc import Iterator
 from enum import Enum
 from typing import Any
@@ -148,7 +147,7 @@ def _meaning(kind: Any, field: str) -> str:
     """Return the docstring of a field, or the summary of its type where that is enough."""
     if field in field_docs(kind):
         return field_docs(kind)[field]
-    written = inspect.get_annotations(kind).get(field)
+    written = inspect.get_annotations(kind, format=Format.STRING).get(field)
     if (field, written) in DESCRIBED_BY_TYPE:
         return assignment_docs("protocols.bounds")[str(written)].partition("\n\n")[0]
     return ""

@@ -1,7 +1,5 @@
 """Generates the page of offered Python names from the latest release and from today's code."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from tests.docs.markdown_tables import ROOT, code, page, table

@@ -1,7 +1,5 @@
 """Generates the page of scenario keys from the types, defaults and docstrings of the schema."""
 
-from __future__ import annotations
-
 import inspect
 import json
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ growth shows in the diff of a release. Nearly every commit changes some count, s
 rewritten only after it has drifted, and the test allows it to drift much further.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from dataclasses import dataclass

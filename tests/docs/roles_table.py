@@ -1,7 +1,5 @@
 """Writes the table of roles and conditions into its design page, from `NodeCondition`."""
 
-from __future__ import annotations
-
 import re
 
 from meshd.cluster.conditions import NodeCondition, Role

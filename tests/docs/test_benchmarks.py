@@ -1,7 +1,5 @@
 """`make bench` measures each process alone, and writes each table to its place in the manual."""
 
-from __future__ import annotations
-
 import io
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Files, folders and classes that the manual names exist."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The generated pages match the code, and every error code and API field has a description."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from inspect import signature
 from pathlib import Path

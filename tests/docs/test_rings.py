@@ -1,7 +1,5 @@
 """The design overview gives every package one place, and roughly its true size."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from importlib import import_module

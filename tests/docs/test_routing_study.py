@@ -3,8 +3,6 @@
 The page's picture is the `latency.png` that this test leaves in its folder, as a lossless WebP.
 """
 
-from __future__ import annotations
-
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Every documented command works as it is written. `page_reader.py` says what is compared."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Builds ICMP echo requests with correct checksums."""
 
-from __future__ import annotations
-
 import struct
 from ipaddress import ip_address
 

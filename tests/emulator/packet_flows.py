@@ -1,7 +1,5 @@
 """Sends flows of packets along an emulated line of four sites, and times their arrival."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

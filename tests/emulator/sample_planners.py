@@ -1,7 +1,5 @@
 """Sample scenarios for the emulator, and route planners that are built from them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

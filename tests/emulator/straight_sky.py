@@ -4,8 +4,6 @@
 `interactive` follows, and exits as the command did.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from typing import Any

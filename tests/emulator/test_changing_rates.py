@@ -4,8 +4,6 @@ The planner feeds the network as in a run, three seconds ahead. Most tests queue
 10,000 bits at a link of 1 Mb/s, so the last one leaves after 8 s unless the rate changes.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

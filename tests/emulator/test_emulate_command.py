@@ -1,7 +1,5 @@
 """`meshsim emulate` turns its options into a scenario, and shows what the programs print."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

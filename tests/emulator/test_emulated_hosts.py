@@ -1,7 +1,5 @@
 """Real programs run at their sites, see only the emulated network, and never outlive the run."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

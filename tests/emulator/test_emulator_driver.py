@@ -3,8 +3,6 @@
 Most tests replace the session with a fixed result, so they need no devices and no idle computer.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable, Sequence

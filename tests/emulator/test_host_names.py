@@ -1,7 +1,5 @@
 """Sites have host names that resolve in both directions, and refusals say what to do."""
 
-from __future__ import annotations
-
 import errno
 import struct
 import sys

@@ -1,7 +1,5 @@
 """The emulated IP network and its packet loop, tested without devices."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

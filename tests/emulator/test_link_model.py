@@ -1,7 +1,5 @@
 """The link model, compared with a naive simulation that has an event for every hop."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from heapq import heapify, heappop, heappush
 from itertools import pairwise

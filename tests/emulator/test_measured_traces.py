@@ -1,7 +1,5 @@
 """Measured traces are read as Mahimahi, LeoCC and `meshsim path` define them."""
 
-from __future__ import annotations
-
 import gzip
 import lzma
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks which TCP segments are joined into one write, and the headers of the result."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """The emulator's routes agree with `meshsim path`, share their queues, and go round faults."""
 
-from __future__ import annotations
-
 from itertools import pairwise, permutations
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that the file type example gives the same labels as the `magika` package itself."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Simulated times may exceed the formulas of the manual by 0.1 s, which covers hea
 trips.
 """
 
-from __future__ import annotations
-
 import pytest
 from gymnasium.utils.env_checker import check_env
 

@@ -1,7 +1,5 @@
 """The examples on motifs and temporary links agree with networkx and with a published figure."""
 
-from __future__ import annotations
-
 from itertools import combinations, product
 
 import networkx as nx

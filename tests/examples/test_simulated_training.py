@@ -1,7 +1,5 @@
 """Compares the examples of all-reduce and federated averaging with direct calculations."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

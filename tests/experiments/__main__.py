@@ -4,8 +4,6 @@ With --renew the stored trace hashes are replaced, for a change that is meant to
 experiment without a stored hash does not get one.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """Whether a bundled experiment does as it says, and still takes the way it took."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import shutil

@@ -3,8 +3,6 @@
 The quickstart's is in tests/sim/test_scenario.py.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from sim.scenario.files import bundled_scenarios

@@ -1,7 +1,5 @@
 """The bundled experiment `failure-scope` shows what its expectation says."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.experiment import open_scenario, run_experiment

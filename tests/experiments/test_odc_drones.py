@@ -1,7 +1,5 @@
 """The experiment with drones on a small lattice, and the calls that it relies on."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

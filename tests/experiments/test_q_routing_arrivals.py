@@ -1,7 +1,5 @@
 """The experiment `q-routing` gives each seed another workload."""
 
-from __future__ import annotations
-
 from sim.experiment import open_scenario
 
 

@@ -1,7 +1,5 @@
 """Python experiments written for the latest release run unchanged."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from pathlib import Path
 

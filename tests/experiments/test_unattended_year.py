@@ -1,7 +1,5 @@
 """A few days of the experiment `unattended-year`, whose 400 days only `make long` runs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The settings that name a file in a home follow the home when it is moved."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.host.config import read_settings, write_settings

@@ -1,7 +1,5 @@
 """Tests of durations and sizes: alone, in settings and in job files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The copy of the sources that the tests install, and a function that runs their commands."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ This is the step `lower-bounds` of `make long`. It covers the extras for users t
 package index. Arguments replace the tests that it runs by default.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -3,8 +3,6 @@
 They ask the package index. The sources are a copy, which is gone before the commands run.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

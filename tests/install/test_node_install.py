@@ -1,7 +1,5 @@
 """A satellite's installation is small, does a node's work, and explains what it lacks."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -14,8 +14,6 @@ Random faults seldom hit the few milliseconds between two messages, which is why
 neither two faults nor torn commits, and does not see what expires after the work has ended.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import sys

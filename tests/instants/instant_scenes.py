@@ -4,8 +4,6 @@ A scene is a scenario with one fault at one node and instant. The simulator is d
 run without faults shows the instants at which the work reaches each node in every scene.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from decimal import Decimal

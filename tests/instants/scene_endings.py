@@ -4,8 +4,6 @@ The simulator's invariants allow for any number of faults. After a single one mo
 the checks here come on top of them, and no waiver applies to these.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Tests of the sweep over all instants. `make long` runs the sweep itself."""
 
-from __future__ import annotations
-
 import pytest
 
 import tests.mutants.letters  # noqa: F401 - it registers the planted bugs

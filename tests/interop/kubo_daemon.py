@@ -1,7 +1,5 @@
 """Runs a daemon of kubo, the Go implementation of IPFS, that uses loopback only."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

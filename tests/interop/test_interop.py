@@ -5,8 +5,6 @@ The peer is written from docs/reference/protocol.md and protocol-messages.md alo
 `make interop` installs what the peer needs and runs this.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import shutil

@@ -1,7 +1,5 @@
 """Checks identify, ping and the client protocols against go-libp2p, if kubo is installed."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests of what a local mesh concludes from its logs, locks and layout, without any daemon."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of a local mesh with orbits. The simulator is the authority for names and passes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests of the topologies and files of a local mesh. networkx is the authority for topologies."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

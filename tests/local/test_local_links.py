@@ -1,7 +1,5 @@
 """Tests how a local mesh redials a link that its daemons refuse."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

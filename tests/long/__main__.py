@@ -4,8 +4,6 @@ A step that has passed is skipped until the product's code or its dependencies c
 command resumes a run after Ctrl-C or after a test was corrected.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """Runs commands side by side, and remembers which have passed so that a later run skips them."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that `make long` resumes, and never takes a failed or interrupted step for a passed one."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

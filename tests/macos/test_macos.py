@@ -1,7 +1,5 @@
 """The first ten minutes on macOS: on a Mac itself, elsewhere under `imitation/sitecustomize.py`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Whose commands run on a machine that can confine none, under the imitation of macOS."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

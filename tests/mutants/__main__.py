@@ -4,8 +4,6 @@ Usage: python -m tests.mutants [NAME...] [--seeds N] [--from N] [--store] [--shr
        python -m tests.mutants [NAME...] --stored
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import sys

@@ -1,7 +1,5 @@
 """Planted bugs in what a node learns of a job that has ended in its absence."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.guardian.outcome_queries import OutcomeQueries
 from meshd.scheduler.jobs.sink.redirected_results import RedirectedResults
 from sim.fuzz.absences import ABSENCE_SEEDS

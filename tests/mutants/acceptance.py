@@ -1,7 +1,5 @@
 """Planted bugs in what an accepted job survives, in its identity, and in its checkpoints."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.sink_failover import SinkFailover

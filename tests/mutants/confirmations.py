@@ -1,7 +1,5 @@
 """Planted bugs by which a node confirms from memory what its disk does not have yet."""
 
-from __future__ import annotations
-
 from meshd.core import Persist
 from meshd.scheduler.jobs.sink.sink import Sink
 from sim.fuzz.chains import CHAIN_SEEDS

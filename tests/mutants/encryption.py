@@ -1,7 +1,5 @@
 """Planted bugs in end-to-end encryption."""
 
-from __future__ import annotations
-
 from meshd.network.forwarding.encryption import Encryption, Protection
 from tests.mutants.registry import mutant
 

@@ -1,7 +1,5 @@
 """Planted bugs in a node's energy budget."""
 
-from __future__ import annotations
-
 from meshd.scheduler.power import energy_model as flow
 from meshd.scheduler.power import solar_supply
 from meshd.scheduler.power.energy_model import WorstCase

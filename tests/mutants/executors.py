@@ -1,7 +1,5 @@
 """Planted bugs in the pool and the dispatcher of an executor."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.apps.executor.contact_gaps import LongGaps

@@ -1,7 +1,5 @@
 """Planted bugs in the links that routes use."""
 
-from __future__ import annotations
-
 from meshd.routing.link_states import LinkStates
 from tests.mutants.registry import mutant
 

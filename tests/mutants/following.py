@@ -1,7 +1,5 @@
 """Planted bugs in jobs that follow others."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.coordinator.starts import FollowerStarts
 from tests.mutants.registry import mutant
 from tests.mutants.seed_kinds import CHAINS

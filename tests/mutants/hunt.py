@@ -6,8 +6,6 @@ The swarm must find each planted bug within 200 seeds. Without that check, a run
 would be weak evidence. For a bug in a rare feature, only the seeds that have that feature count.
 """
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Planted bugs in the placement of shards."""
 
-from __future__ import annotations
-
 from meshd.scheduler.placement.auction import Auctioneer
 from meshd.scheduler.placement.slots import SlotSchedule
 from tests.mutants.registry import mutant

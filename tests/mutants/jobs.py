@@ -1,7 +1,5 @@
 """Planted bugs in jobs, leases, results and blobs."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.core import Persist, ReportJob

@@ -1,7 +1,5 @@
 """Planted bugs in how nodes join, return and go dark."""
 
-from __future__ import annotations
-
 from meshd.network.forwarding.planned_gaps import PlannedGaps
 from meshd.network.forwarding.seeds import Seeds
 from meshd.scheduler.jobs.holder.stealing import WorkStealing

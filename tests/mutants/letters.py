@@ -1,7 +1,5 @@
 """Planted bugs in the delivery of letters."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshd.core import Persist

@@ -1,7 +1,5 @@
 """Planted bugs in membership and heartbeats."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshd.core import LinkLost, LinkReady

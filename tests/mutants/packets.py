@@ -1,7 +1,5 @@
 """Planted bugs in links, custody transfer and routing."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.core import LinkReady, SendFrame

@@ -1,7 +1,5 @@
 """Planted bugs in the handling of gaps between passes, and of passes that defy the plan."""
 
-from __future__ import annotations
-
 from meshd.cluster.tolerances import Tolerance
 from meshd.network.forwarding.link_contacts import LinkContacts
 from meshd.network.forwarding.neighbours import Neighbours

@@ -1,7 +1,5 @@
 """Planted bugs in the handling of planned outages."""
 
-from __future__ import annotations
-
 from meshd.cluster.outages import Outages
 from tests.mutants.registry import mutant
 

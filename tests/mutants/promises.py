@@ -1,7 +1,5 @@
 """Planted bugs that break a promise to clients, which the history of a run must expose."""
 
-from __future__ import annotations
-
 from meshd.core import Persist
 from meshd.network.letters.numbering import EPOCH_ROW, StreamNumbering
 from meshd.scheduler.jobs.coordinator.store import JobStore

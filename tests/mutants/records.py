@@ -1,7 +1,5 @@
 """Planted bugs in gossip."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.core import roster as rosters

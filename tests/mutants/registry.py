@@ -3,8 +3,6 @@
 A feature that gives a guarantee also adds a mutant that breaks that guarantee.
 """
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """Planted bugs in the removal of jobs, and in the repair of their lost outputs."""
 
-from __future__ import annotations
-
 from meshd.node.requests import job_removal
 from meshd.scheduler.jobs.outputs.disposal import OutputDisposal
 from meshd.scheduler.jobs.outputs.losses import LossDetector

@@ -1,7 +1,5 @@
 """Planted bugs in the replication of jobs."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.replication.state import HardState
 from tests.mutants.registry import mutant

@@ -1,7 +1,5 @@
 """Planted bugs in the declared restore."""
 
-from __future__ import annotations
-
 from meshd.node import restore
 from tests.mutants.registry import mutant
 from tests.mutants.seed_kinds import RESTORES

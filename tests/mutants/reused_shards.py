@@ -1,7 +1,5 @@
 """Planted bugs in the reuse of an earlier job's shards."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs import shard_keys

@@ -3,8 +3,6 @@
 A bug in a rare feature would otherwise use up its search on seeds that cannot show it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

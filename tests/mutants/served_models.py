@@ -1,7 +1,5 @@
 """Planted bugs in streams and served models."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.apps.serving.controller_groups import ControllerGroups

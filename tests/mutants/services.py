@@ -1,7 +1,5 @@
 """Planted bugs in stateful services."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.scheduler.replication.register import Register

@@ -1,7 +1,5 @@
 """Planted bugs in how a node's slots and memory are shared, and in the publication of outputs."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.scheduler.jobs.coordinator.leases import Leases

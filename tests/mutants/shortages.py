@@ -1,7 +1,5 @@
 """Planted bugs in the handling of scarce memory and tasks."""
 
-from __future__ import annotations
-
 from meshd.core import shortage
 from meshd.scheduler.jobs.holder import shard_runner
 from tests.mutants.registry import mutant

@@ -1,7 +1,5 @@
 """Planted bugs in the spreading, the keeping and the use of versions of the sky."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

@@ -1,7 +1,5 @@
 """Planted bugs in multi-stage jobs, whose shards consume each other's outputs."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.states import Phase
 from tests.mutants.registry import mutant

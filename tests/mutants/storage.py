@@ -1,7 +1,5 @@
 """Planted bugs in the handling of full disks, wrong clocks, damaged storage and renewals."""
 
-from __future__ import annotations
-
 from meshd.cluster.steady_clock import SteadyClock
 from meshd.core.blob_ledger import BlobEntry, BlobLedger
 from meshd.core.trust.trust import Trust

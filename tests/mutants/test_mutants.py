@@ -3,8 +3,6 @@
 `python -m tests.mutants NAME --store` searches the swarm for a new scenario, and stores it.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace

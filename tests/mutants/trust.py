@@ -1,7 +1,5 @@
 """Planted bugs in a node's checks of certificates and permissions."""
 
-from __future__ import annotations
-
 from meshd.core.trust import certificates, trust
 from meshd.core.trust.trust import Trust
 from protocols.certificate import Revocations

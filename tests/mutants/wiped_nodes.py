@@ -1,7 +1,5 @@
 """Planted bugs that show when a wiped node meets peers with an outdated state."""
 
-from __future__ import annotations
-
 from meshd.network.letters import mailbox
 from meshd.scheduler.replication import raft
 from meshd.scheduler.replication.admission import GuardianAdmission

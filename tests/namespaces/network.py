@@ -4,8 +4,6 @@ Needs Linux, iproute2 and the right to make namespaces (root). Nothing leaves th
 namespace here has a route to its host's network.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

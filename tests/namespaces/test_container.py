@@ -6,8 +6,6 @@ Three daemons, each running as process 1 in its own namespaces, find each other 
 a job.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Five daemons on five hosts with addresses of their own: cut apart, killed, stopped, slowed."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

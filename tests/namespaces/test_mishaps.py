@@ -1,7 +1,5 @@
 """A station, a certificate and the operator's key are replaced, and nobody touches a satellite."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """A server, a container behind a mapped port, and a laptop that moves: nobody has to type."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A short form of the soak trial `hosts`, and the proof that its verdict can be a failure."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import replace
 

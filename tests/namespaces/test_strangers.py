@@ -1,7 +1,5 @@
 """A daemon on another host, and one of another Unix user, get in only with an invitation."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Both units pass systemd's verifier, and start their daemon in a namespace like their sandbox."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Tests that a node with many links reviews them once for each burst of changes."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from meshd.cluster.cluster import Cluster

@@ -1,7 +1,5 @@
 """Work that waits is woken by the event that can change its fate, and does not poll for it."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """The retry queue backs off, waits for passes, and retries early within bounds."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -4,8 +4,6 @@
 functions that are called most. Counts depend on the version of Python, but not on the machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import cProfile
 import gc

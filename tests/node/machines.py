@@ -1,7 +1,5 @@
 """Builds single machines of a node with real parts, for tests that need no whole node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from random import Random
 

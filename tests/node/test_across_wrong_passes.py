@@ -3,8 +3,6 @@
 The station is `g` and the satellite is `s`.
 """
 
-from __future__ import annotations
-
 import pytest
 from msgspec import msgpack
 

@@ -1,7 +1,5 @@
 """The work of nodes for a shard, a packet and an idle minute does not grow unnoticed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.node.call_counts import CALLS_MAX, WORKLOADS

@@ -1,7 +1,5 @@
 """The machines of a node cannot be built without the parts that they must share."""
 
-from __future__ import annotations
-
 from inspect import signature
 
 import pytest

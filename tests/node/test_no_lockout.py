@@ -1,7 +1,5 @@
 """A fleet without lasers survives its operator's mishaps, and nobody touches a satellite."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim import Simulation

@@ -1,7 +1,5 @@
 """Tests that a node's shortage or wrong clock only delays work, in simulated time."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

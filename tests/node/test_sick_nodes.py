@@ -1,7 +1,5 @@
 """Tests that a node with a sick disk holds up nobody, and that slow disks only delay work."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

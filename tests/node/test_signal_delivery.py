@@ -1,7 +1,5 @@
 """Signals are delivered depth first, however long their chain is."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

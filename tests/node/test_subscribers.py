@@ -1,7 +1,5 @@
 """An event reaches only the machines that need it, and no machine's deadline is missed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

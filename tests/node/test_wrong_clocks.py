@@ -1,7 +1,5 @@
 """Whole nodes whose clocks differ by the full tolerance lose no message, no work and no role."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reboots with a date that is far off, and its correction, on simulated nodes with short passes."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.steady_clock import CLOCK_ROW

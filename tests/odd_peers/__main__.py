@@ -3,8 +3,6 @@
 For example, `python -m tests.odd_peers 1 --only ShardRow JobEnd` alters two types under seed 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import traceback

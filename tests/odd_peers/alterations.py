@@ -1,7 +1,5 @@
 """Every way to alter one field of a message, found from its type: a new field needs no new test."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any

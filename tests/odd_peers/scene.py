@@ -4,8 +4,6 @@ A first run notes a real message of each type. A trial repeats the run up to tha
 alterations of it, signed as their sender would, and goes on: the sender is lost, all restart.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

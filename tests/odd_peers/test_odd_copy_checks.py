@@ -1,7 +1,5 @@
 """No altered message about surplus copies ends a node, or removes a copy without the right."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import inspect as types
 from msgspec.msgpack import encode

@@ -1,7 +1,5 @@
 """The same alterations reach a real daemon: its workers, disk, planner and API cope as well."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """No message ends a node, whatever its fields and its sender; later releases are safe."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """No altered answer ends a restored node that is waiting for exactly that answer."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import inspect as types
 from msgspec.msgpack import encode

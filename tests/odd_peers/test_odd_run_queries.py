@@ -1,7 +1,5 @@
 """No altered question about runs ends their holder, and no altered report the node that asked."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core.job_requests import RunsInspection

@@ -1,7 +1,5 @@
 """No altered message about a service with guardians ends a node, even one that waits for it."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

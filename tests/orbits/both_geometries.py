@@ -1,7 +1,5 @@
 """One small constellation as a contact plan and as a lattice, for tests that must hold in both."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import cache

@@ -3,8 +3,6 @@
 Positions are compared with the propagator of the sky, and all else with brute force on those.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests of eclipse prediction against spherical trigonometry and the seasons of real orbits."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from itertools import combinations_with_replacement

@@ -1,7 +1,5 @@
 """The parity table: `python -m tests.parity [FIRST [LAST]]`; seeds 0 to 49 by default."""
 
-from __future__ import annotations
-
 import sys
 import time
 

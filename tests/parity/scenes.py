@@ -1,7 +1,5 @@
 """Scenes: small random meshes with traffic, drawn from a seed, for two drivers to agree on."""
 
-from __future__ import annotations
-
 from random import Random
 
 from meshd.base.mesh_tables import Cable

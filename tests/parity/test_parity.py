@@ -3,8 +3,6 @@
 `MESHD_PARITY_SEEDS=500` compares more seeds than the 14 of every run; `make long` has 50.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Drivers agree if they take equally short paths, and their table shows what did not finish."""
 
-from __future__ import annotations
-
 from itertools import product
 from pathlib import Path
 

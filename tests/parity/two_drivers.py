@@ -1,7 +1,5 @@
 """One scenario under the heap and under the full driver, for sim/outcomes/parity.py to compare."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Finds all messages of the protocol, and formats the types of their fields for the manual."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The bytes in that file are frozen. No program rewrites them, so a test fails if an encoding changes.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that blob CIDs agree with the CID specification and with the py-cid library."""
 
-from __future__ import annotations
-
 import hashlib
 
 import cid as py_cid  # type: ignore[import-untyped]

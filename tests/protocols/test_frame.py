@@ -1,7 +1,5 @@
 """Tests that frames are decoded the same way however the byte stream is split."""
 
-from __future__ import annotations
-
 import tracemalloc
 from itertools import pairwise
 from random import Random

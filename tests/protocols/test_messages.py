@@ -3,8 +3,6 @@
 A decoder may raise only `ProtocolError`, with the right code.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests that sketches estimate the true distance between arrays and detect other differences."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 The pages are docs/reference/protocol.md and the generated protocol-messages.md beside it.
 """
 
-from __future__ import annotations
-
 import ast
 import hmac
 import re

@@ -1,7 +1,5 @@
 """Tests of disjoint routes, against networkx's minimum-cost flow."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations, pairwise
 

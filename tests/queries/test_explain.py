@@ -1,7 +1,5 @@
 """Tests of route explanations: the second-best path, and reasons checked against the geometry."""
 
-from __future__ import annotations
-
 import re
 from itertools import islice, pairwise
 

@@ -1,7 +1,5 @@
 """Tests of route query options, and of the plan that remains after nodes or links have failed."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.orbits.contacts import ContactPlan, plan_from_contacts

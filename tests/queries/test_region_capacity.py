@@ -1,7 +1,5 @@
 """Tests the counts, forecasts and pass searches of regions against slower, direct computations."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

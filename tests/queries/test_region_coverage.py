@@ -1,7 +1,5 @@
 """Tests of region coverage, against distances that are computed directly for each second."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests of sticky paths: how many changes they save, and that the bound on extra delay holds."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import numpy as np

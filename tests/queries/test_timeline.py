@@ -1,7 +1,5 @@
 """Tests of path timelines, against Hypatia's results, dense sampling and random plans."""
 
-from __future__ import annotations
-
 import json
 import random
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A resident program that keeps a diary in its folder, and helpers to deploy it and use it."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A download between two real daemons that lasts long enough to be interrupted."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

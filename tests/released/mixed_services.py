@@ -1,7 +1,5 @@
 """Programs and helpers for tests of services in a mesh of two releases."""
 
-from __future__ import annotations
-
 from meshd.client import Job
 from tests.cli.conftest import WITHIN_S
 from tests.patience import until

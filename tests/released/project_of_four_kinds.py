@@ -1,7 +1,5 @@
 """A project with a resident program, a standing job, a service and a served model."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

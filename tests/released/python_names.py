@@ -9,8 +9,6 @@ A line is `python OWNER`, `python OWNER.member` or either with its arguments:
 An owner is `module:name`, or a key of `HANDED`. An argument that ends in `=` is optional.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import dis

@@ -1,7 +1,5 @@
 """Records a node that refuses links and messages, so that a release's wording can be frozen."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

@@ -1,7 +1,5 @@
 """Orders and recognises the names of releases. As text, 0.10.0 would come before 0.2.0."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real daemons of the last release that have no operator are upgraded, with one visit to each."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from collections.abc import Iterator

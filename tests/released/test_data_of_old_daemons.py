@@ -1,7 +1,5 @@
 """This commit continues the work that real daemons of releases before the latest have stored."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

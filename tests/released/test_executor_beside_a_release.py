@@ -1,7 +1,5 @@
 """Executors work in programs of every release, and with a daemon of the latest release."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The earlier rules of a sky predict the plans of the releases that had them, byte for byte."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

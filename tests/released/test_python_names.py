@@ -1,7 +1,5 @@
 """The Python names that the latest release offered still work, with their arguments."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """A released recording opens whole, and replays up to the first decision that has changed."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

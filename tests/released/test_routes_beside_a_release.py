@@ -1,7 +1,5 @@
 """An earlier release computes the same links and next hops."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

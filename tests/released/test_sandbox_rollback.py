@@ -1,7 +1,5 @@
 """A home with the setting `share` starts under the last release, and keeps its jobs confined."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

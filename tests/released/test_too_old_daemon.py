@@ -1,7 +1,5 @@
 """A real daemon of release 0.10.0 is named as too old and gets no work, but it still relays."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

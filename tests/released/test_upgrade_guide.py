@@ -3,8 +3,6 @@
 Jobs, a standing job, services, a resident program and large transfers run while each one moves.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

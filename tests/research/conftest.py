@@ -1,7 +1,5 @@
 """Fixtures for the research tests: small constellations, and an in-process meshsim runner."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

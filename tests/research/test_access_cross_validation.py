@@ -1,7 +1,5 @@
 """Tests of what the access model claims beyond its own data: other sites, ranges and the rate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the access model: its statistics, its fit, and each place where it applies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The models behind `meshsim fleet`, each against an independent computation."""
 
-from __future__ import annotations
-
 import csv
 import math
 import warnings

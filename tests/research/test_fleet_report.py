@@ -1,7 +1,5 @@
 """`meshsim fleet` as a user meets it: its options, its file of assumptions and its page."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """Tests of the readers of round-trip times and of `meshsim validate`, on synthetic files."""
 
-from __future__ import annotations
-
 import json
 import math
 import sqlite3

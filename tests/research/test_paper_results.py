@@ -1,7 +1,5 @@
 """Tests of result frames and figures, the reproduction of Hypatia's paper, and `meshsim field`."""
 
-from __future__ import annotations
-
 import base64
 import io
 import re

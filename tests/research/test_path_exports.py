@@ -1,7 +1,5 @@
 """Tests of path traces: agreement with Hypatia's RTTs, the emulator exports, and readback."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of the rain model, with reference values from the independent package itur 0.4.0."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests the checks of numbers, units and ids that all research readers share."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.intake.tables import TableRow, read_table

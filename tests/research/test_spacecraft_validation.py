@@ -1,7 +1,5 @@
 """Tests of fitting a spacecraft to telemetry, and of the tables that hold it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

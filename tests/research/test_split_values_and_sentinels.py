@@ -1,7 +1,5 @@
 """Readers use every part of a value that is split over columns, and leave out a few sentinels."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that tables with times respect a zone in their title or in a heading."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -3,8 +3,6 @@
 The samples are made up, under the providers' headings.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 from collections.abc import Callable

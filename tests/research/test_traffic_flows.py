@@ -1,7 +1,5 @@
 """Tests of demand, paths and flows against networkx, textbook cases and max-min fairness."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from pathlib import Path

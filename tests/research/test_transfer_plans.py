@@ -1,7 +1,5 @@
 """Tests `meshsim transfer` against networkx's maximum flow over time and the simulated daemons."""
 
-from __future__ import annotations
-
 import csv
 import math
 import random

@@ -1,7 +1,5 @@
 """Finds the kernels that a kernel calls, directly or through others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.orbits.kernels import Kernel

@@ -1,7 +1,5 @@
 """Makes a node's local health report an overload."""
 
-from __future__ import annotations
-
 from meshd.cluster.local_health import LATE_STEP_NS, LATE_TIMERS, LocalHealth
 from protocols.types import Instant
 

@@ -1,7 +1,5 @@
 """The router and the cluster of a node that knows nothing yet, for machines that take both."""
 
-from __future__ import annotations
-
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.cluster.cluster import Cluster
 from meshd.routing.plan_router import PlanRouter

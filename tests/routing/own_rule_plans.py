@@ -1,7 +1,5 @@
 """Builds contact plans of a sample sky under a user's link policy."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts import ContactPlan, build_plan, policy_with
 from meshd.orbits.sky import parse_time, sky_from_preset
 from meshd.orbits.sky.cities import find_city

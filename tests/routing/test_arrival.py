@@ -1,7 +1,5 @@
 """Tests of the earliest-arrival search, against brute force on a time-expanded graph."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """A routing rule can drop test packets and let them loop, but harms no other packet."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.network.membership.membership import Membership

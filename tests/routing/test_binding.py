@@ -1,7 +1,5 @@
 """Tests that nodes with the same roster share its node index, and that it equals a full rebuild."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A standing link counts only while neither of its ends denies it."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import LinkLost, LinkReady, StandingLinkRequested, StatementAccepted

@@ -1,7 +1,5 @@
 """A drained node may begin or end a route, but no route or prediction leads through it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import permutations
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of multi-day plans, high orbits and long light times, against Skyfield and networkx."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

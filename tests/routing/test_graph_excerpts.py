@@ -1,7 +1,5 @@
 """Tests that searches in a long plan read only its near future, and find the same routes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks all 4,950 pairs of Hypatia's 100 cities against published results and physical limits."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import numpy as np

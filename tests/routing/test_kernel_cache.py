@@ -1,7 +1,5 @@
 """Tests that compiled kernels are cached across processes, and that any change invalidates them."""
 
-from __future__ import annotations
-
 import ast
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that kernels return only values that Numba converts to Python without interruption."""
 
-from __future__ import annotations
-
 import typing
 from typing import Any
 

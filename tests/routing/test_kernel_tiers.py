@@ -1,7 +1,5 @@
 """Tests that interpreted kernels give the bits of machine code, and when each tier is chosen."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import math

@@ -1,7 +1,5 @@
 """Checks the source of inner kernels, which must neither allocate nor return arrays."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Whole nodes of a small lattice under the simulator, with every invariant checked."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests that an overloaded node lengthens its timeouts, and that a healthy node does not."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.waits import Pace

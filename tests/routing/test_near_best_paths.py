@@ -1,7 +1,5 @@
 """Tests the cost-to-target search behind near-shortest paths against SciPy's Dijkstra."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """A node's conditions follow its presence and its verdict, and bar the roles of their rows."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.cluster import Cluster

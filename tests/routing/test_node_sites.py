@@ -1,7 +1,5 @@
 """The bounded tables of a node in a lattice, and the bound on a source-routed header."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.waits import REAL_TIME

@@ -1,7 +1,5 @@
 """Tests of outage schedules: their wire form, who may sign them, and their effect on plans."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

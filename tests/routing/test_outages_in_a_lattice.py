@@ -1,7 +1,5 @@
 """Tests of an announced outage among whole nodes of a small lattice."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocols.types import MINUTE

@@ -3,8 +3,6 @@
 Results are compared with the built-in policies and routing, and with networkx.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Tests of announced outages in a simulated ring of four nodes, beside unannounced ones."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

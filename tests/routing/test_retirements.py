@@ -1,7 +1,5 @@
 """Tests the search for retirements in the versions of the sky."""
 
-from __future__ import annotations
-
 from meshd.cluster.retirements import retirements_in
 from meshd.core import RetiredSite
 from meshd.orbits.sky.changes import MergedChange, NewStation, Retirement

@@ -1,7 +1,5 @@
 """The index of a roster's nodes, after a node has joined that the roster lacks."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.pass_reports import Correction, corrected
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND

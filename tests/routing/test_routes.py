@@ -1,7 +1,5 @@
 """Tests that queries between events do not change the router, so that replays are deterministic."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.core import LinkReady, PlanLoaded, StatementAccepted
 from meshd.orbits.contacts import plan_from_contacts

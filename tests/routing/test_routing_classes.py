@@ -1,7 +1,5 @@
 """Tests of routing rules that are classes, in checks, queries, grades, simulations and replays."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -3,8 +3,6 @@
 The authorities are the scenario itself, the records of the simulator, and plain geometry.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Tests that A* to one target gives exactly the result of the full search, including ties."""
 
-from __future__ import annotations
-
 from functools import cache
 from importlib import import_module
 from random import Random

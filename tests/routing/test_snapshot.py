@@ -1,7 +1,5 @@
 """Tests of the best path at one instant, how long it holds, and the answers built from it."""
 
-from __future__ import annotations
-
 import random
 import statistics
 

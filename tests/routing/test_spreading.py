@@ -1,7 +1,5 @@
 """Overloaded flows in whole meshes spread over idle paths, and harm nobody by it."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

@@ -1,7 +1,5 @@
 """The steady clock over steps, reboots and corrections, compared with the true time."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests that a forwarding table agrees with a search for each target, and has no loops."""
 
-from __future__ import annotations
-
 from functools import cache
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests that a file transfer uses only contacts that are long enough, and of parsing sizes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

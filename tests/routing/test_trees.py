@@ -1,7 +1,5 @@
 """Tests the compiled shortest-path trees and next-hop tables against plain searches."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """Tests that a transfer is predicted to continue over as many passes as its size needs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

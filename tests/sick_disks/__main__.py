@@ -3,8 +3,6 @@
 Run `python -m tests.sick_disks` as root. It exits with 1 if an outcome is not the promised one.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 

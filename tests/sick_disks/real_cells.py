@@ -4,8 +4,6 @@ The kernel therefore removes every tmpfs and ends every daemon, however the chil
 also preloads `slow_fsync.c`, which the daemons inherit.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ Each function starts some work on a testbed, chooses the victim, and returns wha
 the fault. The same function runs on real daemons and on simulated nodes.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

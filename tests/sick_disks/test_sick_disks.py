@@ -3,8 +3,6 @@
 Only simulated times are asserted. `python -m tests.sick_disks` prints the real ones.
 """
 
-from __future__ import annotations
-
 from functools import cache
 
 import pytest

@@ -1,7 +1,5 @@
 """Two small meshes with one interface, whose nodes can suffer: real daemons and simulated nodes."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

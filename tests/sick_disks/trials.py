@@ -1,7 +1,5 @@
 """Runs one cell of the table on either testbed, and records its outcome without judging it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from tests.sick_disks.roles import (

@@ -1,7 +1,5 @@
 """The sky for the tests of elements that are weeks old."""
 
-from __future__ import annotations
-
 from tests.orbits.contacts.polar_trains import sky_with, train
 
 SKY = sky_with(train("s", 1, 0.0, 15.4))

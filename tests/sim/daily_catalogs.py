@@ -1,7 +1,5 @@
 """Reads real catalogues of consecutive days from the outside data."""
 
-from __future__ import annotations
-
 import gzip
 
 from tests import outside_data

@@ -3,8 +3,6 @@
 Programs on three nodes exchange letters and submit real shards, of which some fail.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """The simple event queue against which `CalendarQueue` is tested and measured."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import heappop, heappush
 from typing import Any

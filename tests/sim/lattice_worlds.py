@@ -1,7 +1,5 @@
 """Simulated meshes of whole nodes on small lattices."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Signs an operator's statements for a simulated mesh, and reads certificates' serials."""
 
-from __future__ import annotations
-
 from protocols.certificate import decode_certificate
 from protocols.record import Body, Record, Statement, sign
 from protocols.types import HOUR

@@ -1,7 +1,5 @@
 """Requests that tests make of a modelled node, with values that no scenario's action takes."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core.operator_requests import PlanOutage, StartService

@@ -1,7 +1,5 @@
 """Records a small mesh of daemons, for the tests of replay and for each release."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """Scenario keys for small workloads, and the drivers that run them."""
 
-from __future__ import annotations
-
 import pytest
 
 DRIVERS = [

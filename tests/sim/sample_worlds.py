@@ -1,7 +1,5 @@
 """Small meshes and one real sky, for tests."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from meshd.orbits.contacts import ContactPlan, build_plan, plan_from_contacts, policy_for

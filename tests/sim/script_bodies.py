@@ -1,7 +1,5 @@
 """Runs a few lines of Python as the script of an experiment."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from textwrap import dedent, indent
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes small experiment scripts for tests, and runs them with `meshsim`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from textwrap import dedent, indent
 from typing import Any

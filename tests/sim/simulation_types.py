@@ -1,7 +1,5 @@
 """Claims about the types of `Simulation`, which mypy checks: it reports an unneeded `ignore`."""
 
-from __future__ import annotations
-
 from typing import assert_type
 
 from sim import Simulation

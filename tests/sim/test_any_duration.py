@@ -1,7 +1,5 @@
 """What happens in the first minutes of a run does not depend on the scenario's `duration`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Files, streams and served models work in any world of whole nodes, without being declared."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import threading

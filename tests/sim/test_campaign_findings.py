@@ -1,7 +1,5 @@
 """The scenarios with which campaigns of fresh seeds have found a fault of a node or of a check."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.stored_scenarios import violation_in

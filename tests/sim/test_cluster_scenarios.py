@@ -1,7 +1,5 @@
 """Tests of scenarios with large files, unequal nodes and published outputs, and of their chart."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

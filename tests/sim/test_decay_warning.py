@@ -1,7 +1,5 @@
 """A satellite that decays during a run is named, because it silently loses all of its links."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

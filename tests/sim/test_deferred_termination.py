@@ -1,7 +1,5 @@
 """SIGTERM becomes one exception, wherever it interrupts a run."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

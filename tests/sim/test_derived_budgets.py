@@ -1,7 +1,5 @@
 """A node without a setting derives its transfer budget from its planned links and its memory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

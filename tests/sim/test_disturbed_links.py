@@ -1,7 +1,5 @@
 """Tests that `disturb` with `between` sets the delay and the rate of one link under each driver."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that both event queues order entries by time and insertion, and give the same trace."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """`meshsim run` skips the final garbage collection, unless a user's code may need it."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 from pathlib import Path

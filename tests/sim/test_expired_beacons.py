@@ -1,7 +1,5 @@
 """Tests that the invariants accept a node's return to the roster when a statement expires."""
 
-from __future__ import annotations
-
 import msgspec
 
 import protocols

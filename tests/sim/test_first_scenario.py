@@ -1,7 +1,5 @@
 """Tests what a newcomer's first scenario meets: few keys, clear mistakes and a tidy report."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

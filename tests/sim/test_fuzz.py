@@ -1,7 +1,5 @@
 """Tests of the fuzzer: random scenarios satisfy all invariants, round-trip as TOML, and shrink."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

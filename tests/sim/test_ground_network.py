@@ -1,7 +1,5 @@
 """Scenarios of a fleet without lasers, whose stations are joined by terrestrial links."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

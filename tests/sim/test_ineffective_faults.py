@@ -1,7 +1,5 @@
 """Checks that a fault which does nothing gets a warning, and that no other fault does."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim import Simulation

@@ -1,7 +1,5 @@
 """Tests that invariants read only what has changed, and still find changes that nobody reports."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from random import Random

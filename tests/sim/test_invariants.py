@@ -1,7 +1,5 @@
 """Tests that violate the checker's rules on purpose, to show that each check can fire."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

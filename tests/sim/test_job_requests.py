@@ -1,7 +1,5 @@
 """Simulated clients ask nodes for jobs as real ones do, and get the same answers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A scenario's jobs can come from a table of requests."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any

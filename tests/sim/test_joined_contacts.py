@@ -1,7 +1,5 @@
 """The contacts of a scenario may overlap or touch, and one without an end outlasts the run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of a scenario's transfer budgets, and of the limits on the sizes in its actions."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of `[laser_failures]`, and of a script's view of its links and its sky."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import nullcontext
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The timeline actions whose effects last: lost nodes and disks, and the requests of users."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

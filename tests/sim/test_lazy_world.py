@@ -1,7 +1,5 @@
 """Lattices whose nodes become whole only when they are reached, against runs of whole nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The cables and contacts of a scenario have a data rate for each direction."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

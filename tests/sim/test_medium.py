@@ -1,7 +1,5 @@
 """Tests of the simulated medium: frame timing, queueing, loss, contact ends and partitions."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from meshd.orbits.contacts import plan_from_contacts

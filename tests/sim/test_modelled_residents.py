@@ -1,7 +1,5 @@
 """The timeline actions of modelled resident programs, and the swarm's draws of them."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """`sim.Simulation` in a real Jupyter kernel, and over a thousand episodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim import results

@@ -1,7 +1,5 @@
 """An experiment observes the truth and the beliefs of nodes, without changing its run."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path

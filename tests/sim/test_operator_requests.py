@@ -1,7 +1,5 @@
 """Tests that drains, outages, services and standing jobs are the same requests in all drivers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that a fault lasts as long as its scenario says, whichever other faults overlap it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that overload costs whole nodes only the excess, and that their waits are a queue's."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Tests that a simulated host keeps a released blob of which a queued event tells its node."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import BlobsHeld, OwnerKind, ShardCheckpointed, ShardFinished

@@ -1,7 +1,5 @@
 """Tests the placement benchmark's workload with passes: its links, its oracle and meshd's score."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from random import Random

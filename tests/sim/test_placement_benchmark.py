@@ -1,7 +1,5 @@
 """Tests that the placement benchmark is deterministic, queues on links, and has a strong oracle."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import networkx

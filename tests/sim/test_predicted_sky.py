@@ -1,7 +1,5 @@
 """`PredictedSky` agrees with the commands, with brute force and with a running mesh."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Checks that a seed repeats a run with users' programs, real shards and random faults."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

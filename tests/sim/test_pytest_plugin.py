@@ -1,7 +1,5 @@
 """Follows the instructions of the pytest plugin in an empty project."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

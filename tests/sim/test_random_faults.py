@@ -1,7 +1,5 @@
 """Checks the faults that `random_faults` samples, and that they strike and end."""
 
-from __future__ import annotations
-
 import pickle
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of the time that the swarm derives for recovery, and of the overtime that spends it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

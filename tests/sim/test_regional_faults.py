@@ -1,7 +1,5 @@
 """Tests the actions that select the satellites over a region."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

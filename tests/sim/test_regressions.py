@@ -1,7 +1,5 @@
 """Regression tests for node bugs that the simulator found. Each docstring describes the bug."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

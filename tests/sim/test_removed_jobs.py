@@ -1,7 +1,5 @@
 """The action that removes a job, its invariant, and its place in the swarm."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

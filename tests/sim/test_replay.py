@@ -1,7 +1,5 @@
 """Tests that a replay reproduces the recorded effects, and locates the first difference if not."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import replace

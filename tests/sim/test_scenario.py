@@ -1,7 +1,5 @@
 """Tests that invalid scenarios are rejected with a line number, and valid ones run as written."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

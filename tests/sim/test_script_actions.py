@@ -1,7 +1,5 @@
 """Tests that a script performs every action as a scenario's timeline does."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

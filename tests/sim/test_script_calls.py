@@ -1,7 +1,5 @@
 """Tests the calls with which a script sends, publishes and reacts, under each of the drivers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

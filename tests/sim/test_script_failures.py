@@ -1,7 +1,5 @@
 """Tests that a script's mistakes are reported with their lines, and that its run is kept."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from types import SimpleNamespace

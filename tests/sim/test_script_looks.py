@@ -1,7 +1,5 @@
 """Tests that a script may look at its run at any time, and that looking changes nothing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the modules beside a script are imported, hashed and kept as a part of it."""
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 import sys

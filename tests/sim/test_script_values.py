@@ -1,7 +1,5 @@
 """Tests that an experiment's metrics and other values are printed, saved and read back."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests the shared processor, and that the nodes on it become slow but do not fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import BlobStored

@@ -1,7 +1,5 @@
 """Tests that a simulated disk fails as harshly as a daemon's, and is judged by the same rule."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """`sim.Simulation`: a mesh that plain Python makes, steps and closes."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

@@ -3,8 +3,6 @@
 Commits are slow here, and every payload arrives twice, so that each repeat finds a pending write.
 """
 
-from __future__ import annotations
-
 from typing import get_args
 
 import pytest

@@ -1,7 +1,5 @@
 """A scenario's `[truth]`: the true plan, the links that follow it, and its files and reports."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the scenario keys and actions for disks, damage and clocks, and of their swarm."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

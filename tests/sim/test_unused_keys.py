@@ -1,7 +1,5 @@
 """The warnings about keys of a scenario that have no effect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args

@@ -1,7 +1,5 @@
 """What the invariants excuse after lost disks, and what the swarm reports about its coverage."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Tests that the placement benchmark's model knows and pays what whole nodes do."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

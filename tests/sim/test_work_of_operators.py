@@ -1,7 +1,5 @@
 """Services and standing jobs stay with their operator: a and c are ours, and b is theirs."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.client import Job, MeshError, Placement

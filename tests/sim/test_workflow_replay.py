@@ -1,7 +1,5 @@
 """Tests of the reader of WfFormat, of the job that replays a workflow, and of its baselines."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from math import inf

@@ -1,7 +1,5 @@
 """Tests of Poisson arrivals, of jobs with priorities, outputs and fixed nodes, and of transfers."""
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of `World`: determinism, link timing, gossip, loss, partitions and crashes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Small meshes whose passes differ from their prediction, for tests of what runs across them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -10,8 +10,6 @@ job of many shards runs through 72 daemons. Exits with 1 when a promise was brok
 that trial's folder.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import signal

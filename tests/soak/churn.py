@@ -1,7 +1,5 @@
 """Churn: daemons end and start under a fast sky; no letter is lost, no memory or task is left."""
 
-from __future__ import annotations
-
 import gc
 from base64 import b64decode
 from collections import Counter

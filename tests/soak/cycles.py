@@ -1,7 +1,5 @@
 """Cycles: two daemons link and unlink many times; no task, file or memory is left."""
 
-from __future__ import annotations
-
 import gc
 from dataclasses import dataclass
 from pathlib import Path

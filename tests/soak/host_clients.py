@@ -5,8 +5,6 @@ recorded as invoked before its request is sent and as complete after the answer 
 order of the history never claims more than happened.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

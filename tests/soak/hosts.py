@@ -13,8 +13,6 @@ broken promise, an unexplained error or crash, or too few faults or successes. I
 daemons' homes and logs, and `history.jsonl` for `meshsim history`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Kills: SIGKILL at random for three processes in a row; all that they acknowledged survives."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Shards: a job of thousands on the demo's 72 daemons, one of which is killed meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Print the test files of the subjects that have changed, for `make test-changed`."""
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

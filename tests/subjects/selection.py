@@ -1,7 +1,5 @@
 """Selects the test files for a change, by the subjects in `subjects.toml`."""
 
-from __future__ import annotations
-
 import subprocess
 import tomllib
 from collections.abc import Iterable

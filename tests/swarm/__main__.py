@@ -13,8 +13,6 @@ kind, because the cheap kinds supply most of the seeds. `ARGS=--json` prints JSO
 fails by chance, and a nightly workflow runs a campaign.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The report of a campaign: how often seeds failed, and how often a waiver excused a check."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Chooses the seeds of a campaign, and keeps their results so that it can resume."""
 
-from __future__ import annotations
-
 import fcntl
 from collections import Counter
 from collections.abc import Iterator

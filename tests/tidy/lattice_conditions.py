@@ -7,8 +7,6 @@ tests a lattice or a flag named after one, compares something with the text "lat
 class of lattices, or takes a missing contact plan of a router as a stand-in.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

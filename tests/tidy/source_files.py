@@ -1,7 +1,5 @@
 """The project's Python sources, each read and parsed once for all tidy tests."""
 
-from __future__ import annotations
-
 import ast
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Rules about the source that no linter checks for us. Each takes text and returns offences."""
 
-from __future__ import annotations
-
 import ast
 import io
 import re

@@ -1,7 +1,5 @@
 """Gaps in contact, exponential backoff and the pace of a fast clock each have one home."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Only `jobs/coordinator/job.py` changes the fields of a job and of its shards' watches."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import re

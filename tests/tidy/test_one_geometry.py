@@ -1,7 +1,5 @@
 """Few places outside routing and orbits ask whether the constellation is a lattice."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

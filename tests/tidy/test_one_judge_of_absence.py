@@ -1,7 +1,5 @@
 """Sinks, inputs, second copies and services ask `Absences` about a node, and read no verdict."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -4,8 +4,6 @@ Not every internal module has an underscore. A library without an upper bound is
 only as a whole, or through the modules in `DOCUMENTED`.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 import tomllib

@@ -1,7 +1,5 @@
 """CI runs every stored scenario that has found a bug, however long it takes."""
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,7 +1,5 @@
 """Outside `meshd/routing`, code asks the router for routes, and `Cluster` for everything else."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

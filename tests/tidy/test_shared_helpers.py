@@ -1,7 +1,5 @@
 """Test modules share helpers through files of their own, and find outside data in one way."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

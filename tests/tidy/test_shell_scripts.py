@@ -1,7 +1,5 @@
 """The project's shell scripts pass ShellCheck."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

@@ -1,7 +1,5 @@
 """The source keeps our rules; what ruff, mypy and import-linter cannot see is looked at here."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Docstrings, help texts and pages keep the rules of `wording_rules.py`."""
 
-from __future__ import annotations
-
 import ast
 
 import pytest

@@ -3,8 +3,6 @@
 They catch only the most obvious faults. The real test of a text is whether a reader understands it.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

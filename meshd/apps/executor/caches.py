@@ -4,8 +4,6 @@ This matters only for a value that cannot be sent. A worker then fills the varia
 other such variable raises an error when it is used.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import warnings

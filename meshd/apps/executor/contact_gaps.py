@@ -1,7 +1,5 @@
 """Finds the predicted gaps in contact that the stream to an executor's worker would not survive."""
 
-from __future__ import annotations
-
 from meshd.routing.router import Router
 from protocols.stream import SILENCE_MAX_NS
 from protocols.types import SECOND, Duration, Instant, NodeId

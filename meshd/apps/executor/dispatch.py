@@ -14,8 +14,6 @@ One `Call` may stand for a span of calls with consecutive numbers. A span is spl
 part fits into a batch, and where its worker has answered or handed back only a part.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Sequence

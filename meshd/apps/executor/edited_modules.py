@@ -4,8 +4,6 @@ Python keeps neither the source of a module nor the time of its import. The file
 compared with what the import left behind: the cached bytecode, and the module's own contents.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import marshal

@@ -1,7 +1,5 @@
 """Decides which of the caller's environment variables travel, and which may be secrets."""
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The exceptions that an executor's futures raise, besides those of the calls themselves."""
 
-from __future__ import annotations
-
 import pickle
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool

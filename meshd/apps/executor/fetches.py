@@ -1,7 +1,5 @@
 """Finds the requests for stored values in the bytes that a caller sends to its worker."""
 
-from __future__ import annotations
-
 from meshd.apps.executor.worker.frames import HEADER, FrameKind
 from protocols import cid as cids
 from protocols.errors import ProtocolError

@@ -5,8 +5,6 @@ executor needs it only if a worker on another machine, or with another environme
 difference.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

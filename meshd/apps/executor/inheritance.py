@@ -1,7 +1,5 @@
 """Collects what a forked worker would inherit from the script, and warns of what stays behind."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

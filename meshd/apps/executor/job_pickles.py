@@ -5,8 +5,6 @@ object, and on random tokens. A shard's key hashes the very bytes that its worke
 variation that is not removed here makes a shard run again, and never reuses a wrong result.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import io
 import marshal

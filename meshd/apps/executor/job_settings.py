@@ -1,7 +1,5 @@
 """Collects the settings and variables that a script has changed, for a job with a function."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections.abc import Callable, Mapping, Sequence

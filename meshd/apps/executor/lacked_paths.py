@@ -1,7 +1,5 @@
 """Judges whether the caller has what a function has looked for on its worker in vain."""
 
-from __future__ import annotations
-
 import errno
 import fnmatch
 import itertools

@@ -3,8 +3,6 @@
 A library has too much state of its own to be compared whole, as the caller's own modules are.
 """
 
-from __future__ import annotations
-
 import dis
 import itertools
 import sys

@@ -4,8 +4,6 @@ A module is the caller's own if it is Python source outside the standard library
 site-packages: a file beside the script, on `PYTHONPATH`, or in a package installed as editable.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

@@ -1,7 +1,5 @@
 """Serializes functions, arguments and stored values for a worker, with cloudpickle."""
 
-from __future__ import annotations
-
 import copyreg
 import dis
 import io

@@ -8,8 +8,6 @@ are not seen here: the client batches and retries them, and reports only its dem
 The pool reads its node's state but never changes it. `PoolDriver` performs the effects.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Container, Mapping

@@ -1,7 +1,5 @@
 """Packs the worker's program into a zip application, which travels as a file of its job."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 from functools import cache

@@ -3,8 +3,6 @@
 Under pytest, a process has imported a whole test suite, of which a call uses a few modules.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 import traceback

@@ -1,7 +1,5 @@
 """The records of the control API for executors, which run a Python program's calls on workers."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ again after the loss of a worker has its effect once. Conflicts are detected opt
 is replaced only if the caller has not changed it since the call was submitted.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Recognizes arrays that forked workers would share, and applies what calls write to them."""
 
-from __future__ import annotations
-
 import itertools
 import mmap
 import sys

@@ -4,8 +4,6 @@ Only a worker knows what its fresh import gives, so every variable gets a finger
 mutable one is pickled at once, before the script can change it again.
 """
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections import Counter

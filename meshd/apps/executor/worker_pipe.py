@@ -1,7 +1,5 @@
 """The daemon's end of the pipe to an executor's worker, which supplies its stored values."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

@@ -1,7 +1,5 @@
 """Stores a stream of bytes and publishes it under a name, or says why there is no room."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The records of the HTTP API for published files and watched folders."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ sampled token from the last stage, and decodes the tokens into text. It retries 
 fails or does not respond.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager

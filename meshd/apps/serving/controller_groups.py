@@ -4,8 +4,6 @@ The module gives each sans-I/O `ControllerGroup` its view of the mesh, stores it
 copy of the model's blobs, from which a new controller supplies its replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ A ping and its reply each carry their source's presence. The controller thus lea
 that can host a replica, and a ground station at one of its places learns the model's name.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from meshd.apps.serving.logic.controller import ModelController

@@ -4,8 +4,6 @@ The module connects each sans-I/O `ModelController` to the network and the clock
 deployments so that they survive a restart.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -4,8 +4,6 @@ A client cannot see that a step is still crossing a slow link between two stages
 step. The stage before that link can, and drops the retry instead of sending its output twice.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.apps.serving.messenger import QueuedMessage

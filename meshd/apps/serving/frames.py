@@ -4,8 +4,6 @@ Frames arrive in the body of an HTTP request, and responses are written to the H
 same order. Both are length-prefixed messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
 import msgspec

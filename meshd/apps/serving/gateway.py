@@ -2,8 +2,6 @@
 heartbeats.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress

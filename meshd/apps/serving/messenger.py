@@ -1,7 +1,5 @@
 """Transport for model serving messages: one reliable stream per peer, with heartbeat datagrams."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple

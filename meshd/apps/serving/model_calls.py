@@ -4,8 +4,6 @@ Each call gets exactly one `Reply`. Messages are length-prefixed msgpack, sent o
 the worker's stdin.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, TypeAlias
 
 import msgspec

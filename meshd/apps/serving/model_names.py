@@ -2,8 +2,6 @@
 records.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.base.names import did_you_mean, matching_models

@@ -1,7 +1,5 @@
 """The daemon's side of a model worker, a long-lived process that keeps one model loaded."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

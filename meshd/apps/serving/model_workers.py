@@ -1,7 +1,5 @@
 """Fetch the blobs of a served model, and start a dedicated worker process that can read them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 

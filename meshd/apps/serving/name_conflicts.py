@@ -5,8 +5,6 @@ model's name in another presence asks that node for its directory, which has the
 A node with a tombstone of that name asks too, in case a controller has missed the model's end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 A field is honoured, or known not to affect the answer, or ignored with a warning, or refused.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Host model replicas on this node: load them when controllers ask, and serve their requests."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Literal, NamedTuple, TypeAlias
 

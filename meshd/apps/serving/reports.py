@@ -1,7 +1,5 @@
 """Build the status reports of served models for the control API."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Assemble a daemon's model serving components, and dispatch incoming messages to them."""
 
-from __future__ import annotations
-
 import shutil
 
 import trio

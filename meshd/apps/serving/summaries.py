@@ -4,8 +4,6 @@ A presence lists only the names of a controller's models. The summary comes with
 probe, so it costs nothing until a user asks for it.
 """
 
-from __future__ import annotations
-
 import trio
 
 from meshd.apps.serving.messenger import ModelMessenger

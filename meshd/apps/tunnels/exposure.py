@@ -3,8 +3,6 @@
 The module also parses the arguments of `meshd tunnel expose` and `meshd tunnel forward`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Port forwards that the daemon keeps in its home and reopens at every start."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field

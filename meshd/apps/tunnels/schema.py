@@ -1,7 +1,5 @@
 """The records of the HTTP API for tunnels: exposed targets, port forwards and the proxy."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

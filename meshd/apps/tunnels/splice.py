@@ -1,7 +1,5 @@
 """Joins a TCP socket to a mesh stream, so that data, half-closes and resets arrive in order."""
 
-from __future__ import annotations
-
 import fcntl
 import math
 import socket

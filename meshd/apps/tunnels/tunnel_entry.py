@@ -1,7 +1,5 @@
 """The local end of tunnels: forwarded TCP and UDP ports, and a SOCKS5 proxy (RFC 1928)."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Awaitable, Callable

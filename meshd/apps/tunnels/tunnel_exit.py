@@ -1,7 +1,5 @@
 """The remote end of tunnels: check requests against the allowlist, and connect to their targets."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 A reader that uses one part of a value must use the rest too, or tell the user that it does not.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache

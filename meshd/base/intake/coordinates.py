@@ -3,8 +3,6 @@
 Official lists often give degrees, minutes, seconds and the hemisphere in columns of their own.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

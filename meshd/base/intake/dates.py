@@ -1,7 +1,5 @@
 """Reads the dates that spreadsheets and loggers write in other forms than ISO 8601."""
 
-from __future__ import annotations
-
 import re
 
 from protocols.types import Instant

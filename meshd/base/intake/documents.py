@@ -4,8 +4,6 @@
 `tomlkit` writes. It takes 20 ms to import, so only the functions that write import it.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

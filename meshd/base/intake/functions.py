@@ -6,8 +6,6 @@ used. Call that code inside `UserFunction.running`, which reports its exceptions
 off standard output, and warns of a rule that keeps state in its module.
 """
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import sys

@@ -5,8 +5,6 @@ each value that msgspec refuses, and asks again about its parts. `with_rates_as_
 first, and follows the same types to the keys that take a data rate.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ containers, arrays and random generators, and all that the file's own classes, i
 functions refer to. Other objects, such as loggers and `functools.cache`, are opaque.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 from array import array

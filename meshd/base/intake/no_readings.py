@@ -5,8 +5,6 @@ row inside `SkippedRows.row`, and then asks for the notes. A sentinel that is a 
 as -1 for a temperature, is never left out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

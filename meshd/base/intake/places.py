@@ -5,8 +5,6 @@ height such as `Esrange=67.88N,21.07E,340`. Coordinates may be followed by an ob
 `Roof=48.5,-123.4@roof.png`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The parser detects the delimiter, skips title lines above the header, and accept
 Whether 8,000 means eight or eight thousand is decided from the other numbers in the table.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -1,7 +1,5 @@
 """Converts a file's bytes to text, handling archives, encodings, line ends and Unicode spaces."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

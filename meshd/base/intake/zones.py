@@ -1,7 +1,5 @@
 """Finds the time zone that a table states in a title or a heading, and its offset from UTC."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta, timezone, tzinfo

@@ -4,8 +4,6 @@ The names come from other nodes, and a shell may execute or insert whatever it i
 plain words without shell metacharacters are therefore offered.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Lists the options of a group, and builds the group from their values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
 from typing import Any, get_args, get_type_hints

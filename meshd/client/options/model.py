@@ -1,7 +1,5 @@
 """The options that describe a served model, for its commands and for its table in a project."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

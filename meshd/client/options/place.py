@@ -1,7 +1,5 @@
 """The options that describe a place on the ground, which may move."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import typer

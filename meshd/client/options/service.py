@@ -1,7 +1,5 @@
 """The options that describe a service."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """A standing job, service or model as a command's options or a project's table describe it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

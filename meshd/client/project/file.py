@@ -1,7 +1,5 @@
 """Reads the tables `[tool.meshd.KIND.NAME]` of a pyproject.toml, and checks their keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache

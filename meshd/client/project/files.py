@@ -1,7 +1,5 @@
 """Chooses the files of a project that are sent with a program."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath

@@ -1,7 +1,5 @@
 """The plan for one item of a project: what differs from its table, and how to order the change."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 from contextlib import ExitStack

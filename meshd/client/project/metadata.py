@@ -3,8 +3,6 @@
 They stand in the standard table `[project]`, or else in `[tool.poetry]`. No build backend runs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import metadata

@@ -1,7 +1,5 @@
 """Compares a served model with its table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial

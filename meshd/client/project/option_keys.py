@@ -1,7 +1,5 @@
 """Derives the keys of a standing job's, service's or model's table from its command's options."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin

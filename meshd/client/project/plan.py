@@ -1,7 +1,5 @@
 """Compares all tables of a project with what a daemon has ordered, and orders the differences."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Compares a resident program with its table."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Builds, starts and updates a service from its options, and compares it with its table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

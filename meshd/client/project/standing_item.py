@@ -1,7 +1,5 @@
 """Builds and orders a standing job from its options, and compares it with its table."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Pure functions that sign node certificates and check their authenticity and validity."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Join tokens, and the operator's decision on a request that redeems one."""
 
-from __future__ import annotations
-
 import base64
 import re
 import zlib

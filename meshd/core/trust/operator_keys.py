@@ -5,8 +5,6 @@ key, so a replacement changes no id that jobs have stored. A merge does, so code
 operators must first pass both through `OperatorKeys.identity`.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress

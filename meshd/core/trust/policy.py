@@ -1,7 +1,5 @@
 """A daemon's trust configuration: trusted operators, an allow-list, and its own certificate."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase

@@ -4,8 +4,6 @@ Each certificate has a statement of its own, so no later statement can undo its 
 up to 0.10.0 also publish one list for each operator, whose entries join the same set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import chain, repeat
 from typing import NamedTuple

@@ -5,8 +5,6 @@ the statement once the token has expired. A node keeps the latest expired ones a
 because a clock that is set back would make their tokens valid again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from operator import itemgetter
 

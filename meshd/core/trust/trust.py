@@ -1,7 +1,5 @@
 """The state machine that decides which nodes may be neighbours and which statements to accept."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace

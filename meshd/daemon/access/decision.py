@@ -1,7 +1,5 @@
 """The one function that allows or refuses a request (the policy decision point). It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextvars import ContextVar
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 This is the policy enforcement point of the control API and of the libp2p client protocols.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Looks up whose objects a request concerns, and how many slots a token's work needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

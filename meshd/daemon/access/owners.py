@@ -3,8 +3,6 @@
 A job's user is in the job's own record, and the token that started it is in the usage ledger.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The identity under which a resident program uses its node, and the names that are its own."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.core import RunResident

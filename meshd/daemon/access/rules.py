@@ -1,7 +1,5 @@
 """The permissions that allow each request of the control API and of the libp2p client protocols."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Literal, TypeAlias
 

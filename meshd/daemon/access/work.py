@@ -1,7 +1,5 @@
 """Describes every way of starting work in the same terms, to which a token's bounds apply."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.scheduler.jobs.states import JobView, Phase

@@ -5,8 +5,6 @@ attenuate it by adding restrictions, but nobody can remove one. It is a bearer t
 bound to a client's id.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import time

@@ -5,8 +5,6 @@ have repeated it at another daemon. Each server therefore sets a probe for its c
 that has waited calls `check_client` just before it begins a change.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

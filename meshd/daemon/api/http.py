@@ -1,7 +1,5 @@
 """Parses HTTP requests within size limits, encodes responses, and maps errors to statuses."""
 
-from __future__ import annotations
-
 import errno
 import math
 import traceback

@@ -4,8 +4,6 @@ msgspec checks the length of an array only after it has decoded all items, and t
 can become an object of over a hundred.
 """
 
-from __future__ import annotations
-
 from meshd.host.adapters.control_groups import usable_memory_bytes
 from protocols.errors import InputError
 

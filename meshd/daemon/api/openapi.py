@@ -1,7 +1,5 @@
 """Generates an OpenAPI 3.1 document from the type annotations of the API's handlers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Iterable, Iterator
 from typing import Any, get_args, get_origin

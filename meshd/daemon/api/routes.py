@@ -13,8 +13,6 @@ a `Download` or a `Response`. It rejects a request by raising `MeshError`. The `
 generates its document from the same table.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

@@ -4,8 +4,6 @@ The socket is normally `HOME/api.sock`. If that path is too long for a Unix sock
 created in a private runtime folder instead, and the file `HOME/api.path` contains its path.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

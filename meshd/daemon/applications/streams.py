@@ -3,8 +3,6 @@
 This module connects the sans-I/O `Connection` to the node's packet forwarding and to timers.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable

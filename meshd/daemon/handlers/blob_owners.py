@@ -1,7 +1,5 @@
 """The owners of blobs, by the names under which users know them."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from meshd.core import OwnerKind

@@ -1,7 +1,5 @@
 """API handlers that store, read and pin blobs, and fetch them from other nodes."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """API handlers that list the certificates of nodes, and hand renewals to the node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core import RenewalWanted

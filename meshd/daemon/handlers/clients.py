@@ -2,8 +2,6 @@
 the mesh.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import AsyncIterator, Iterator
 

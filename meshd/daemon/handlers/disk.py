@@ -1,7 +1,5 @@
 """The API handler that measures a daemon's home, and attributes each file to its purpose."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator, Mapping

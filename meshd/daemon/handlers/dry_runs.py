@@ -1,7 +1,5 @@
 """The facts for a dry run, which announces the sizes of its blobs instead of uploading them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

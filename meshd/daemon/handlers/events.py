@@ -1,7 +1,5 @@
 """The daemon's event log: a ring buffer of recent notifications, formatted as JSON rows."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from functools import partial

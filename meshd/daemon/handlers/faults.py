@@ -1,7 +1,5 @@
 """API handlers that inject, end and list the faults of an emulated mesh."""
 
-from __future__ import annotations
-
 from meshd.daemon.access.decision import current_principal
 from meshd.daemon.api.schema.faults import FaultList, FaultRequest, FaultRow
 from meshd.daemon.context import DaemonContext

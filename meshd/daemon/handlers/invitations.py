@@ -3,8 +3,6 @@
 The daemon knows neither an invitation's secret nor the operator's key, and decides nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Turns the JSON of a job into what the node's admission control takes, and offers its blobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache, partial
 

@@ -1,7 +1,5 @@
 """Reads archived jobs for the guard and the handlers, which look at the node's state directly."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice

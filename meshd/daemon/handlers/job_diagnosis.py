@@ -1,7 +1,5 @@
 """Human-readable explanations of why a job has failed or is stalled."""
 
-from __future__ import annotations
-
 from meshd.cluster.directory import Directory
 from meshd.orbits.sky.timescale import format_time
 from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, SetbackHistory

@@ -1,7 +1,5 @@
 """Decides which jobs a filtered listing includes."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from fnmatch import fnmatchcase

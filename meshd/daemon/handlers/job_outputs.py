@@ -1,7 +1,5 @@
 """Finds the published outputs of jobs, and whether each is present, removed or lost."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Tells users which pass a shard waits for, and when its result is expected."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from meshd.daemon.api.schema.jobs import AwaitedPass

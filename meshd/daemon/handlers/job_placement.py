@@ -1,7 +1,5 @@
 """API handlers that explain where a shard was placed and predict where a job's shards would go."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 

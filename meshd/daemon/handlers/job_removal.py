@@ -1,7 +1,5 @@
 """API handlers that delete ended jobs and their results."""
 
-from __future__ import annotations
-
 from meshd.core.job_requests import (
     JobDeletion,
     JobsDeleted,

@@ -1,7 +1,5 @@
 """API handlers that return the results of jobs, after verifying them."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Predicts what the earlier job that a submission names in `reuse` saves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

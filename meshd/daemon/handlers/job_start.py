@@ -1,7 +1,5 @@
 """Extends the plan for a job, and predicts its start in a thread."""
 
-from __future__ import annotations
-
 import trio
 
 from meshd.core.job_requests import (

@@ -1,7 +1,5 @@
 """Finds what is new in the tail of a run, for a reader that follows a job's log."""
 
-from __future__ import annotations
-
 from protocols.fixed_texts import TAIL_HEADING
 
 _OVERLAP_CHARS = 64

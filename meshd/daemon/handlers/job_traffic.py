@@ -1,7 +1,5 @@
 """Adds up the bytes that a job has sent up, down and across lasers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from meshd.cluster.blob_traffic import is_in_orbit, total_traffic

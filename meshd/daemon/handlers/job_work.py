@@ -1,7 +1,5 @@
 """Describes the work that the submission or the retry of a job would start."""
 
-from __future__ import annotations
-
 from meshd.daemon.access.work import RequestedWork, unfinished_slots
 from meshd.daemon.api.schema.jobs import SubmitJobRequest
 from meshd.daemon.context import DaemonContext

@@ -1,7 +1,5 @@
 """The traffic with each peer since the daemon started, including that of links that have ended."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Ping and trace report each measured round-trip time next to the router's prediction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """The Prometheus metrics of a daemon."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import get_args

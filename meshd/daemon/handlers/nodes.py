@@ -1,7 +1,5 @@
 """API handlers that report a daemon's identity and status, its links and the nodes it knows."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable

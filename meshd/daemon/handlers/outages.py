@@ -1,7 +1,5 @@
 """API handlers that list, plan and cancel outages."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.base.units import parse_duration

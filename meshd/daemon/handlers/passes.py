@@ -1,7 +1,5 @@
 """The API handler that lists a node's recent passes, and puts their outcomes into words."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from statistics import median

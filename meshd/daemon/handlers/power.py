@@ -1,7 +1,5 @@
 """Conversion of battery, temperature and sunlight state, and of job receipts, to API types."""
 
-from __future__ import annotations
-
 from meshd.daemon.api.schema import PowerReserve, PowerStatus
 from meshd.daemon.api.schema.jobs import JobReceipt, ShardReceipt
 from meshd.daemon.node_names import NodeNames

@@ -1,7 +1,5 @@
 """API handlers that inject operator-signed records into gossip and manage bootstrap addresses."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core import BootstrapAddressChanged, RecordsLoaded

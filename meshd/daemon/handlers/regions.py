@@ -1,7 +1,5 @@
 """API handlers for the capacity of regions, and for the time at which a job's satellite comes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """The Prometheus metrics of resident programs, as their nodes have last reported them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 

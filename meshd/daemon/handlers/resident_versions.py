@@ -1,7 +1,5 @@
 """Builds the next version of a resident program from a request, its secrets and its history."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import msgspec

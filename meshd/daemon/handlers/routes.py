@@ -1,7 +1,5 @@
 """API handlers that predict positions, contacts, coverage, routes and the forwarding table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial

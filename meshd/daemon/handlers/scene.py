@@ -1,7 +1,5 @@
 """API handlers that supply a running daemon's dashboard with the data it draws."""
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator

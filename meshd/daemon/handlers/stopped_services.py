@@ -1,7 +1,5 @@
 """The stopped services whose states take space in a daemon's store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

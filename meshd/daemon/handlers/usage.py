@@ -1,7 +1,5 @@
 """The API handler that reports what the jobs in a daemon's usage ledger have used."""
 
-from __future__ import annotations
-
 from functools import reduce
 
 import trio

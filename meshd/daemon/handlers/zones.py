@@ -1,7 +1,5 @@
 """Reads the zone summaries of a lattice from its aggregators."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshd.core import ZonesWanted

@@ -1,7 +1,5 @@
 """Reads and writes access profiles, which are small TOML files of fitted numbers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

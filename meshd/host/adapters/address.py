@@ -3,8 +3,6 @@
 An address is a libp2p multiaddr made of an IP address or DNS name, a TCP port and a node id.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from contextlib import suppress

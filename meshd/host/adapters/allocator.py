@@ -1,7 +1,5 @@
 """Tunes the C library's memory allocator for streaming."""
 
-from __future__ import annotations
-
 _REUSED_BLOCK_BYTES = 8 << 20
 """Size up to which glibc takes blocks from a heap. It keeps up to twice as much free there."""
 

@@ -1,7 +1,5 @@
 """Writes files atomically: after a crash a file has its old or its new content."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Writes and hashes the files that become blobs."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import AsyncIterator, Mapping

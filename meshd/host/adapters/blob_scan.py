@@ -1,7 +1,5 @@
 """Indexes the folder of a blob store when a daemon starts, and removes what a crash left there."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

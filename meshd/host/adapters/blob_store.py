@@ -14,8 +14,6 @@ A store may be used from several threads. Reading, writing, hashing and syncing 
 lock. Only one thread, the driver's, may do these for incomplete blobs.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """Reads the files of booked passes with which a daemon starts, or a query is made."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """An operator's certificate authority, which issues and revokes the certificates of nodes."""
 
-from __future__ import annotations
-
 import fcntl
 import secrets
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The mission clock of a daemon, which is UTC or a simulated time that processes can share."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import time

@@ -7,8 +7,6 @@ kernels (`meshd/orbits/kernels/interpreter.py`) while a child process fills the 
 compiles only the kernels that it calls.
 """
 
-from __future__ import annotations
-
 import fcntl
 import math
 import os

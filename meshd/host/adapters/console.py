@@ -4,8 +4,6 @@ Importing `rich` takes 0.1 s, so import this module only where colour or a progr
 Plain output goes through `meshd.host.adapters.terminal`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from rich.console import Console

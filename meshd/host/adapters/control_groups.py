@@ -9,8 +9,6 @@ Where systemd has delegated the daemon's group, it is divided into `DAEMON_GROUP
 The argument `root` is the folder that holds /proc and the mount points of the groups.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence

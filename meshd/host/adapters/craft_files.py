@@ -1,7 +1,5 @@
 """Reads and writes spacecraft files, in which users describe their own spacecraft in TOML."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

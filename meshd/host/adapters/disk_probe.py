@@ -1,7 +1,5 @@
 """Probes a disk with the smallest write that has to reach it."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

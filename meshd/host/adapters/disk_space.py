@@ -1,7 +1,5 @@
 """Checks free disk space, so that a daemon refuses new work shortly before its disk is full."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

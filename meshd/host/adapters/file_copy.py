@@ -7,8 +7,6 @@ original. `copy_file_range` is not used, because it makes reflinks without sayin
 cheaper than reading and writing otherwise.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

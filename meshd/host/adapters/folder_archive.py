@@ -6,8 +6,6 @@ files are refused by name, and so are symbolic links, unless the caller asks for
 lead to inside the folder.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import tarfile

@@ -1,7 +1,5 @@
 """Locates the daemon's home folder. Every command imports this module, so it stays light."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

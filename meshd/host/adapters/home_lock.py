@@ -1,7 +1,5 @@
 """Locks the home folder of a daemon, so that no other daemon uses it."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from contextlib import suppress

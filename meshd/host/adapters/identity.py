@@ -1,7 +1,5 @@
 """Stores and loads a node's Ed25519 private key, and verifies the signatures of other nodes."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets

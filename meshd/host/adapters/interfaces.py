@@ -1,7 +1,5 @@
 """Finds this machine's IP addresses, to decide where a daemon listens and what it advertises."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Callable, Iterable, Mapping

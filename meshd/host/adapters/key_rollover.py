@@ -4,8 +4,6 @@ The statements are appended to the folder's public file. Whoever gets that file,
 therefore knows all of the operator's keys, and which of them are retired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.core.trust.operator_keys import OperatorKeys, consent_to, sign_succession

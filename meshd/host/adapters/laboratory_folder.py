@@ -4,8 +4,6 @@ The daemons of a local mesh and the `meshd local` commands all read and write on
 therefore holds at both ends of its link, and can be changed while either end is stopped.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import time

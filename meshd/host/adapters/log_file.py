@@ -1,7 +1,5 @@
 """Writes a daemon's log file, with one line per event, and rotates it when it gets too large."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping

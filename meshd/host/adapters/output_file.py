@@ -3,8 +3,6 @@
 Unlike those, it first writes a draft, so a failed or interrupted command leaves the old content.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

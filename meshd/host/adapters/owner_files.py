@@ -4,8 +4,6 @@ Each file has a checksum, since a flipped bit could otherwise give a folder to a
 damaged file names no owner, and is written anew at the program's next start.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A node id contains the node's public key, so any two nodes derive a shared key without a handshake.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Encrypts packet payloads end to end with AES-256-GCM, under keys from static Diffie-Hellman."""
 
-from __future__ import annotations
-
 import hmac
 import os
 from collections import OrderedDict

@@ -4,8 +4,6 @@ The first start of a daemon creates it in the default home. All daemons of one u
 therefore trust each other, and no others.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

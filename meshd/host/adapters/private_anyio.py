@@ -4,8 +4,6 @@ Under asyncio, anyio starts worker threads of its own and has no hook for them. 
 therefore gives it an upper bound. Check this module before you raise that bound.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The tests of real waits, of program styles and of the pytest plugin fail if one 
 The private parts of trio and anyio are in `private_trio.py` and `private_anyio.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -4,8 +4,6 @@ trio has no hooks for the order of its tasks, for its threads or for its waits o
 `pyproject.toml` therefore gives it an upper bound. Check this module before you raise that bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Queries and raises process resources on Linux and macOS: cores, open files and CPU time."""
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

@@ -5,8 +5,6 @@ running. A killed daemon loses the last second, and a power failure also loses w
 operating system had not yet written.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads the GeoJSON file that a user has given in place of a region's name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

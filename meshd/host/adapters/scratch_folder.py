@@ -1,7 +1,5 @@
 """Temporary folders and files, which are removed even if SIGTERM or SIGHUP ends the process."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

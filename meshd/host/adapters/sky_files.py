@@ -1,7 +1,5 @@
 """Reads a constellation from files of orbital elements or ephemerides, or from folders of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each small blob is also written to its own file, for workers and release 0.1.0 t
 are not synced, and are restored from the database after a power failure or when they are damaged.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Turns a failed write to standard output into one message, whichever code was writing."""
 
-from __future__ import annotations
-
 import io
 import sys
 from collections.abc import Iterator

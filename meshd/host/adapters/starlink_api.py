@@ -4,8 +4,6 @@ It signs in with OAuth client credentials, renews its token when the service rej
 pages, and waits when the service limits the rate of requests.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -10,8 +10,6 @@ Earlier releases ignore that column, and a trigger clears it when they change th
 tally of `store_tally` covers the set of rows and the order of commits.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -3,8 +3,6 @@
 A row that only fails its own checksum is no such damage, because `Store.load` names it.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from collections.abc import Iterator

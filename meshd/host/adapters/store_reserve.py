@@ -8,8 +8,6 @@ at each checkpoint, and deletes its write-ahead log when it closes:
 - A ballast file, as in CockroachDB, holds the space for a start, and that of the closed log.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sqlite3

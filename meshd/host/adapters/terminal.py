@@ -4,8 +4,6 @@ Data goes to stdout. Status lines, progress, warnings and errors go to stderr. C
 are escaped, so that a name or message from another node cannot add lines or control the terminal.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import shutil

@@ -1,7 +1,5 @@
 """Runs blocking calls in threads, even while the kernel refuses to start any."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A timeout for trio that leaves out the time in which this process did not run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

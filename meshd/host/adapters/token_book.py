@@ -4,8 +4,6 @@ It has its own file in the operator's folder, because releases up to 0.5.0 drop 
 they rewrite the record of certificates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

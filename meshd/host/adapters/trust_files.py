@@ -1,7 +1,5 @@
 """Reads trust files, which list the operators that a node trusts, and node certificate files."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import os

@@ -5,8 +5,6 @@ after the store has it. A release must spare a blob that is stored again in betw
 node will count on it. No pin leaks, since the node then releases the blob once more.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 `meshd/base/intake` does the unpacking, decoding and parsing.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -3,8 +3,6 @@
 The kernel keeps no counter of the tasks that it refuses at this limit, so it has to be sampled.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import sys

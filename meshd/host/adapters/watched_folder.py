@@ -1,7 +1,5 @@
 """Lists a folder that programs write files into, and reads a file only if it is complete."""
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Syncs a large file in the background while it is written, so that its final sync is short."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Copies files into a private folder and hashes them on the way, for backups and restores."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -4,8 +4,6 @@ An entry that no pattern here matches is the user's, such as a catalogue or an o
 It is backed up, but a restore never replaces the copy that the node's home still has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 

@@ -5,8 +5,6 @@ never parses them. A database is instead held still with the advisory locks that
 readers would take, as sqlite.org/lockingv3.html and sqlite.org/walformat.html describe.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import stat

@@ -4,8 +4,6 @@ The manifest is JSON, and includes the hash of its own content. The hashes revea
 edits, but are no signature: whoever can write a backup can also read the node's key in it.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

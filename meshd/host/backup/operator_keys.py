@@ -4,8 +4,6 @@ An operator from outside the home is backed up under the name that `carried_name
 restore never replaces an operator's key, and makes no second copy beside the user's own.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

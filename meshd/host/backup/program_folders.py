@@ -5,8 +5,6 @@ What the manifest cannot express is in an index beside each folder: links, empty
 times, and names that are not UTF-8.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import os

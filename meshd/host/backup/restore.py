@@ -5,8 +5,6 @@ They then replace the old ones by renaming. A marker keeps a daemon from startin
 case the power fails between two renames.
 """
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import signal

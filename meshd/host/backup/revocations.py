@@ -1,7 +1,5 @@
 """Carries the revocations that a home knows over into the store that replaces its own."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

@@ -5,8 +5,6 @@ not match its checksum, or cannot be decoded. The manifest does not list such ro
 0.6.0 would take a manifest with another field for an altered one.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

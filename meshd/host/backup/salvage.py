@@ -4,8 +4,6 @@ The node may have forgotten what it confirmed, so the new store is declared rest
 writes its rows, that declaration and the report of the loss, before the damaged store is moved.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

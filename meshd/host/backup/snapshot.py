@@ -9,8 +9,6 @@ SQLite's backup API then copies the rows of that transaction.
 The daemon takes no part in this, so it may be of an earlier release.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

@@ -4,8 +4,6 @@ uv gets its own settings on origins, but does not read pip's. pip's index is use
 one of its own, and the folders of wheels (`find-links`) of both are used.
 """
 
-from __future__ import annotations
-
 import configparser
 import sys
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@
 its inputs. `Origins.pinning_project` therefore writes one for the packages that a job needs.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -3,8 +3,6 @@
 That needs more than pure wheels, because a dependency may exist only for some versions of Python.
 """
 
-from __future__ import annotations
-
 import re
 import zipfile
 from collections.abc import Iterable, Sequence

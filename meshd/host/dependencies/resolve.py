@@ -1,7 +1,5 @@
 """Resolves requirements with uv for one Python and platform, and caches the wheels for the user."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

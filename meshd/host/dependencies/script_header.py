@@ -1,7 +1,5 @@
 """Reads a script's inline metadata (PEP 723), and chooses the Python that runs the script."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType

@@ -5,8 +5,6 @@ space, it writes a shell command instead, which Python reads as a string. That s
 script's docstring, after which an import from `__future__` is a syntax error.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

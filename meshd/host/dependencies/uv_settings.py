@@ -5,8 +5,6 @@ installed, where or how. Many have no option that undoes them, so uv gets the se
 a file of their own, and does not search for the user's files.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path

@@ -5,8 +5,6 @@ keeps its cache, its credentials and its checks of hashes. A packed wheel has no
 path of the caller's machine, so the same package always gets the same CID.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

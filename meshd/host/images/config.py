@@ -1,7 +1,5 @@
 """Parses the configuration of an image, as the OCI image specification defines it."""
 
-from __future__ import annotations
-
 from codecs import BOM_UTF8
 from dataclasses import dataclass
 from typing import Any

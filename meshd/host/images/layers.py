@@ -1,7 +1,5 @@
 """Reads the entries of an image's layers within limits, and verifies their digests."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Sequence

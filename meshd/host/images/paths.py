@@ -1,7 +1,5 @@
 """Resolves and removes paths in an untrusted file tree, without following links out of it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Reads an OCI layout, or an archive of `docker save` or `podman save`, and verifies it."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds the files of an image in a folder, in an archive, or in a registry through skopeo."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

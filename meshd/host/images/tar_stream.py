@@ -5,8 +5,6 @@ of any size, and takes a damaged header for the end of the archive. It also deco
 slowly to refuse an image with too many files within seconds.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import os

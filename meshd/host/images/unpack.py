@@ -13,8 +13,6 @@ changes of each layer, and holds what they removed. Sharing files between two im
 would be simpler, but programs see the number of links, and gzip refuses a file that has several.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

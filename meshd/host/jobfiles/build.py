@@ -1,7 +1,5 @@
 """Builds a job's specification: splits its inputs into shards and turns its files into blobs."""
 
-from __future__ import annotations
-
 import os
 from itertools import cycle
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lazy byte sequences for a job's files, which are read only while they are hashed or sent."""
 
-from __future__ import annotations
-
 import os
 import socket
 import tempfile

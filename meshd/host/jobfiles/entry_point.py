@@ -1,7 +1,5 @@
 """Checks a MODULE:FUNCTION before it is sent, by reading its source without running it."""
 
-from __future__ import annotations
-
 import ast
 import posixpath
 import symtable

@@ -1,7 +1,5 @@
 """Checks the key `outputs_of` of a job file, and finds the stages with a shard for each output."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Expands the file names, folders and wildcards in a job's `inputs` and `files` keys."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -7,8 +7,6 @@ that reads it, so a stage may depend on several earlier ones. `read_graph` deter
 outputs and cost of each operator for given input shapes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass
 from itertools import accumulate, pairwise, zip_longest

@@ -4,8 +4,6 @@ PyTorch exports models in this form. The weights are not loaded into memory. How
 them, they are sent as one file, and each stage of a split model gets only its own weights.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from collections.abc import Iterator

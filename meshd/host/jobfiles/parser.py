@@ -1,7 +1,5 @@
 """Parses a job file in TOML or JSON."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checks on a job's command or WebAssembly program that are made before the job is submitted."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

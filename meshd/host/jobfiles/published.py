@@ -1,7 +1,5 @@
 """Turns the `published` patterns of a job into the files that they match, one for each shard."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
 

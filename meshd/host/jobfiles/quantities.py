@@ -3,8 +3,6 @@
 The end of a key names its unit. Nodes receive only the numbers, so every release can run the job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ between stages, conflicts between settings, and the files that the job names. Ke
 or type are removed before the later checks, so that each error is reported only once.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field

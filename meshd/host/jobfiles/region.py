@@ -1,7 +1,5 @@
 """Turns the `region` of a job file into the region of a job's specification."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

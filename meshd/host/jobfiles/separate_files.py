@@ -1,7 +1,5 @@
 """Turns a program's files into separate blobs, so that an update sends only those that changed."""
 
-from __future__ import annotations
-
 import os
 import zlib
 from collections import defaultdict

@@ -4,8 +4,6 @@ A job consists of its program, which an update replaces, and its settings, which
 over. Both functions take the JSON form of a `JobSpec`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

@@ -9,8 +9,6 @@ which the caller finds a line or an option.
 run them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Detects this machine's accelerators: the onnxruntime execution providers that work here."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -9,8 +9,6 @@ A batch yields only plain successes. A shard that fails, logs, leaves files or i
 batch, and later runs alone, so that all errors and limits take their usual path.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
 from itertools import chain, islice

@@ -4,8 +4,6 @@ The command may have to repair a full disk. Its scratch folder is then in memory
 output until the origin has it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Copies the checkpoints that a running program saves to the blob store."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable

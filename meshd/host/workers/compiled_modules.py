@@ -5,8 +5,6 @@ is therefore a process of its own, which runs no job and writes only to its stan
 a file which the daemon opens, and publishes under its final name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -10,8 +10,6 @@ node needs it. The mark is an empty file, so it outlasts a restart and cannot be
 Unpacked container images share this cache and its limit (see `node_images.py`).
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

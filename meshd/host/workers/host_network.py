@@ -1,7 +1,5 @@
 """Warns commands that may reach each other's servers, because they share the machine's network."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Applies a job's `user`, `entrypoint` and `shm_mb`, and the image's stop signal, to a command."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Mapping

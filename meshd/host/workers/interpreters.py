@@ -1,7 +1,5 @@
 """Finds the Python interpreters that a node offers to jobs: its own, its PATH's, and named ones."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

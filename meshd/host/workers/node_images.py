@@ -3,8 +3,6 @@
 The configuration is converted as the OCI image specification describes in conversion.md.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

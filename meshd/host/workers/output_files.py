@@ -1,7 +1,5 @@
 """Stores each output of a run that is to be published as a blob of its own."""
 
-from __future__ import annotations
-
 import shutil
 import tarfile
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ runs, the pool may write nil to stop it, and the worker may write a message with
 Workers import this module, so it must not import trio or libp2p.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from typing import BinaryIO, NamedTuple

@@ -1,7 +1,5 @@
 """Provides the container image or the Python that a command requires."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Gives a command the Python, and the environment of packages, that its job requires."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ The next run finds them by a mark in their environment, and kills them. They als
 so that one which has dropped the mark delays the next run instead of running beside it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

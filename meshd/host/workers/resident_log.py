@@ -1,7 +1,5 @@
 """Reads the output of a resident program from a pipe, and keeps only its end."""
 
-from __future__ import annotations
-
 import codecs
 import os
 from collections.abc import Callable

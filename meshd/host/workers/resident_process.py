@@ -1,7 +1,5 @@
 """Runs one process of a resident program in a worker of its own, which holds no slot."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import AsyncExitStack, closing, suppress

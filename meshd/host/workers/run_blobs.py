@@ -4,8 +4,6 @@ A run does not read the program that its worker has in memory, or the wheels and
 its cached environment was built. Verifying them would cost a large model's size for every shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 
 import trio

@@ -1,7 +1,5 @@
 """Creates temporary folders that are cleaned up even if their process is killed."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -3,8 +3,6 @@
 While a program runs, a `CheckpointWatcher` copies the checkpoints that it saves.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Decides whether a failed run has met a shortage of its node, or has caused that itself."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace

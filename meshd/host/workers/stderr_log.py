@@ -1,7 +1,5 @@
 """Selects the parts of a program's standard error that go to its job's log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias

@@ -3,8 +3,6 @@
 The functions block on the disk, so they must run in a thread of trio's.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import zlib

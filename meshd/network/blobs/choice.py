@@ -4,8 +4,6 @@
 predicts how soon each would deliver. docs/design/blobs.md explains the rules.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field

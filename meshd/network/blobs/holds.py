@@ -1,7 +1,5 @@
 """Named holds on blobs: the roots of garbage collection, like the refs of git."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from itertools import count
 from typing import Any, TypeAlias

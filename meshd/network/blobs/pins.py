@@ -1,7 +1,5 @@
 """The stored blobs that are pinned, which means that the store may not evict them."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Container, Iterator, Mapping, Set
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Packing of pushed blobs into batches, because a packet costs far more than a small blob."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from protocols.bounds import PUSHED_BYTES_MAX

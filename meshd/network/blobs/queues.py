@@ -1,7 +1,5 @@
 """The queues in which a node's fetches wait for their turn at their sources."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from meshd.cluster.cluster import Cluster

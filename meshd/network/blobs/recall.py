@@ -1,7 +1,5 @@
 """Takes the output of an earlier run out of a blob store, as if a worker had just made it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import UNSET

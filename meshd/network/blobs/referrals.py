@@ -6,8 +6,6 @@ parent for a blob that many nodes need is the nearest holder, so that blob cross
 once too, as in application-layer multicast.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import suppress

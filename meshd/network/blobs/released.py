@@ -1,7 +1,5 @@
 """The expiry of what a node knows about blobs that it has released."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 

@@ -1,7 +1,5 @@
 """The repair of damaged blobs from other holders, and the question whether one is beyond it."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from meshd.core import BlobWanted, Effect

@@ -5,8 +5,6 @@ fetch runs while its source is behind a predicted gap. A fetch that does not run
 only the number of sources costs CPU time.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import accumulate, islice
 from math import inf

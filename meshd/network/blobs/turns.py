@@ -5,8 +5,6 @@ all at the end. Transfers are ranked by priority, and then first come, first ser
 is work-conserving: a transfer gets whatever capacity those ahead of it leave unused.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 from itertools import count

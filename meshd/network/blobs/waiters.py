@@ -1,7 +1,5 @@
 """The requests of other nodes for blobs that this node is still fetching itself."""
 
-from __future__ import annotations
-
 from meshd.network.blobs.paths import WINDOW_FIRST
 from protocols.blob import Want
 from protocols.types import Cid, NodeId

@@ -7,8 +7,6 @@ pass begins. A checksum in the last reply shows whether the copy is right. If it
 the publisher has lost its disk, the follower asks for the whole list.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

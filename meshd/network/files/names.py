@@ -1,7 +1,5 @@
 """The names of published files, and the glob patterns that select them."""
 
-from __future__ import annotations
-
 import re
 from fnmatch import fnmatchcase
 

@@ -1,7 +1,5 @@
 """The records that say which outputs a job has published, and what has become of each."""
 
-from __future__ import annotations
-
 import re
 from typing import Literal, NamedTuple, TypeAlias
 

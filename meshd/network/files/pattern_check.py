@@ -5,8 +5,6 @@ show whether some are missing, or whether they mix two runs. The check is a pure
 client and the simulator share, and its time is linear in the number of files.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate, chain

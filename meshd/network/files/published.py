@@ -1,7 +1,5 @@
 """The state machine that keeps the files that this node has published."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice, takewhile

@@ -1,7 +1,5 @@
 """The files of one node by name, with a checksum by which two copies of the table are compared."""
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator
 from hashlib import sha256

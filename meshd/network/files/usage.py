@@ -1,7 +1,5 @@
 """Counts the disk space of published files, with a reference count for each blob."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 from meshd.core.blob_ledger import footprint

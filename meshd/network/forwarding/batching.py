@@ -9,8 +9,6 @@ Bursts of control messages, such as the offers for a batch of shards, are combin
 overload. Such a parcel is sent as soon as the node's event queue is empty.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

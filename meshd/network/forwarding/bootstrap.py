@@ -13,8 +13,6 @@ former neighbour or a planned peer, that replacement is dialled too. The handsha
 certificate as on any link, and nothing about it is stored before that.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec import UNSET

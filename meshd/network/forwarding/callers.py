@@ -5,8 +5,6 @@ node dials back as well. The caller stays in control: its hello message says whe
 the link, and if it does not, it is forgotten.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from dataclasses import dataclass
 

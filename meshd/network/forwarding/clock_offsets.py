@@ -6,8 +6,6 @@ first hop is the instant `sent_at`. The difference between the two is therefore 
 the source and the packet's holder, however many links lie between them.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import msgspec

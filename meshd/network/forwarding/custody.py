@@ -5,8 +5,6 @@ from the time it accepts it until the next hop acknowledges it. This module also
 with which relays keep durable packets on disk.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

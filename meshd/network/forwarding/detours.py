@@ -7,8 +7,6 @@ If the full link is a far one, datagrams for which no path has room are *held ba
 Sent on, they would fill the links before it, only to wait.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Dialling policy: which end of a link dials, dial timeouts, and backoff after failures."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from typing import Literal, TypeAlias
 

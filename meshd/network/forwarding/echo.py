@@ -1,7 +1,5 @@
 """The ping responder: a payload received on port "ping" is sent back unchanged to port "pong"."""
 
-from __future__ import annotations
-
 from meshd.core import Effect, Event, PayloadArrived, PayloadOffered
 from protocols.forward import answer_id
 from protocols.types import SECOND, Instant

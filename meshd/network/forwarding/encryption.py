@@ -3,8 +3,6 @@
 A node never sends or accepts a private payload in plain text, whatever another node advertises.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from enum import Enum, auto
 

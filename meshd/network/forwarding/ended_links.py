@@ -1,7 +1,5 @@
 """The standing links that have ended: those that a user has removed, and those that have failed."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.core import Effect, Persist

@@ -3,8 +3,6 @@
 An idle link is probed with heartbeats, and is declared dead if it stays silent.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from typing import NamedTuple

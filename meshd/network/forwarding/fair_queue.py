@@ -1,7 +1,5 @@
 """A queue that shares a link between flows, by self-clocked fair queueing (Golestani, 1994)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple

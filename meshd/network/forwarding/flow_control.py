@@ -1,7 +1,5 @@
 """Decides when a packet may cross its next link, and how long to wait for the acknowledgement."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ two notices the source simulates that queue, so that it need not wait a round tr
 of what it sends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple

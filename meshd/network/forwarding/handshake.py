@@ -1,7 +1,5 @@
 """The link handshake: the state of a link, validating `Hello`, sending `Bye`, and refusals."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

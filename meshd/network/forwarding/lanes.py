@@ -5,8 +5,6 @@ packets wait in the lane's queue, where they can still be refused, rerouted or p
 source's. The rate comes from the plan, and from the acknowledgements if those contradict it.
 """
 
-from __future__ import annotations
-
 import math
 
 from meshd.base.waits import Pace

@@ -4,8 +4,6 @@ The instance belongs to the forwarder, and only events reach it. The router's pr
 be made between events, never call it, so it learns the same in a replay as on the daemon.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from meshd.cluster.cluster import Cluster

@@ -4,8 +4,6 @@ A link ends with its contact. The exception is a pass, which may last longer tha
 link stays open if it answers a heartbeat that was sent after the predicted end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import protocols

@@ -1,7 +1,5 @@
 """The heartbeat failure detector that links, model clients and model controllers share."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Hashable
 
 

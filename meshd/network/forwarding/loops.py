@@ -4,8 +4,6 @@ Nodes disagree about routes while news of a link spreads, which ends within seco
 disagree about which pass is open if their clocks differ, which lasts as long as the offset.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from meshd.cluster.cluster import Cluster

@@ -6,8 +6,6 @@ failed. `Passes` says when such a link is worth having outside its contact, repo
 from the plan, and judges a pass only when it is over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 

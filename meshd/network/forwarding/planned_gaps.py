@@ -5,8 +5,6 @@ daemon. It must not bridge such a gap with a bootstrap link. A restart erases wh
 it, and so does a long gap in a lattice, so it stores which sites run a daemon.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

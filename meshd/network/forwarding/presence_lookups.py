@@ -4,8 +4,6 @@ A node in a lattice knows only its neighbourhood. It looks up a far node or a si
 empty ping, whose reply carries the presence of the node that answers.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 from meshd.cluster.cluster import Cluster

@@ -10,8 +10,6 @@ The packets that have waited for a link leave before it is measured, and then ho
 new link is therefore assumed to be as thin as the previous one to its peer, until a sample differs.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

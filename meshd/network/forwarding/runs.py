@@ -5,8 +5,6 @@ As in path MTU discovery, a node then drops the run and reports that to its sour
 pieces singly.
 """
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.network.forwarding.custody import CustodyStore
 from meshd.network.forwarding.neighbours import Neighbours

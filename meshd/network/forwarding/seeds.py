@@ -1,7 +1,5 @@
 """The bootstrap (seed) nodes that a user has configured, each with all of its addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.core import Effect, Note, Persist

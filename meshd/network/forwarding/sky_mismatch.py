@@ -6,8 +6,6 @@ pass that it does not know of, and catches up over it. A pass that only one end 
 *unforeseen*: routes use its link as they would a standing one, for as long as it lasts.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The requested standing links: links outside the contact plan, made by a user or `Bootstrap`."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 
 from meshd.core import Effect, Persist

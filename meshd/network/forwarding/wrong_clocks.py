@@ -1,7 +1,5 @@
 """Steers packets around relays whose clocks are wrong."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.network.forwarding.neighbours import Neighbours

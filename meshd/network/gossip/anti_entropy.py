@@ -5,8 +5,6 @@ checksums over ranges of tags. If the checksums of a range differ, a large range
 compared again, while a small one is listed in full. Each end then requests what it lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import protocols

@@ -4,8 +4,6 @@ Beacons are nearly all the gossip of a busy mesh. As in fisheye routing, near no
 and distant nodes later or never, because a probe finds out whether a distant node is busy.
 """
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.network.gossip.peer import FLUSH_NS
 from meshd.routing.router import Router

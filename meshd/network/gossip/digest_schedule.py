@@ -5,8 +5,6 @@ backs off blindly, which would slow down the repair of a loss. Here a node backs
 neighbour has shown a digest that equals its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from random import Random
 

@@ -4,8 +4,6 @@ One statement is kept per author and kind. `_accept` validates a received statem
 it for the neighbours that need it, and `_publish` signs this node's own statements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from random import Random
 from typing import NamedTuple

@@ -5,8 +5,6 @@ waits longest, so that most such updates are superseded before they are sent whi
 starts up.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from enum import Enum
 from typing import NamedTuple

@@ -4,8 +4,6 @@ This node's own statements, beacons, and statements that the neighbour has reque
 full. All others are only announced by tag, and the neighbour requests those that it lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import chain

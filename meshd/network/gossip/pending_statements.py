@@ -4,8 +4,6 @@ In a mesh that requires certificates, a statement is accepted only after its aut
 known. Gossip may deliver the statement first, and then it waits here.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.core import Effect, Note

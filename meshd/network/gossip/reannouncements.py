@@ -5,8 +5,6 @@ and might declare a live node dead. As in SWIM, an update is therefore dissemina
 The repeats are only announcements, so a neighbour requests the statement only if it lacks it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from meshd.core import Effect

@@ -11,8 +11,6 @@ A wrong clock deletes none of them. A row stays until its statement has surely e
 statement that is dated in the future is held back until the clock reaches it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The scope of gossip: which statements have a hop limit, and how long they live."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -5,8 +5,6 @@ it signed earlier. Either rule would revert the sky, so only a revocation remove
 node that has lost its store takes its earlier manifest back.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.core import Effect, Persist

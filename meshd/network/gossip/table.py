@@ -3,8 +3,6 @@
 A statement's tag is a hash of its author and kind, and its mark is a hash of its content.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 

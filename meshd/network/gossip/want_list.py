@@ -1,7 +1,5 @@
 """The pull side of gossip: announced statements that this node lacks, and whom to ask for each."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Predicts whether a new letter will expire before it arrives."""
 
-from __future__ import annotations
-
 from meshd.core import LetterPosted
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.router import Router

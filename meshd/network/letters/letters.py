@@ -1,7 +1,5 @@
 """The state machine that sends letters, receives them, and acknowledges them with receipts."""
 
-from __future__ import annotations
-
 from random import Random
 
 import protocols

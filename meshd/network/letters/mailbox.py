@@ -1,7 +1,5 @@
 """The mailbox, which deduplicates incoming letters and stores them until they are read."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 from typing import NamedTuple

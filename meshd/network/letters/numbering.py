@@ -7,8 +7,6 @@ Releases up to 0.5.0 ignore the epoch. They acknowledge and discard a letter who
 above the last one of its stream, so numbers also start from the clock, as TCP's do.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 from msgspec import json

@@ -1,7 +1,5 @@
 """The outbox, which retransmits each outgoing letter until it is acknowledged or expires."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace

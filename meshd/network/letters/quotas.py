@@ -1,7 +1,5 @@
 """Quotas on the letters in a mailbox or outbox, so that no single port or peer can fill it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 from protocols.letter import Letter

@@ -4,8 +4,6 @@ A letter can arrive before gossip has told its receiver the route back. Without 
 the sender would learn of the delivery only after retransmitting the whole letter.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from random import Random
 from typing import NamedTuple

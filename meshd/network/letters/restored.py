@@ -1,7 +1,5 @@
 """Makes the letters in a store safe to use after that store was restored from a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ report then takes the place of all tombstones that it covers, like a cumulative 
 because relays and the sender's backups may still hold copies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -12,8 +12,6 @@ silence is counted in whole passes: a node is suspect after missing one, and dea
 A neighbour whose clock is far ahead finds all packets expired, so it is suspected as if silent.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Set
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ it again. A target whose certificate is revoked or has expired has no links, so 
 in the `Bye` with which a neighbour refuses its handshake (see `CertificateOffer`).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 

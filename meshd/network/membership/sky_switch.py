@@ -6,8 +6,6 @@ then. It decides from the manifests that it has, because a message could not cro
 already points elsewhere.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from meshd.base.waits import Pace

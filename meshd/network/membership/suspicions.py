@@ -1,7 +1,5 @@
 """The table of which nodes suspect which, built from each node's latest `SuspicionReport`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from protocols.record import Suspicion, SuspicionReport

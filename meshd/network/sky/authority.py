@@ -1,7 +1,5 @@
 """Decodes a version of the sky, and limits it to the sites that its author may change."""
 
-from __future__ import annotations
-
 import re
 from fnmatch import fnmatchcase
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """The manifests of the sky that a node has accepted, and the bounds on those that it uses."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ waits while a node between it and the nearest holder has yet to fetch them. Sate
 joined by lasers leave the uplink to the one that began first.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field

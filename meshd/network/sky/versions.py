@@ -1,7 +1,5 @@
 """The state machine that fetches the versions of the sky, and tells the driver which to use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ therefore accepts a stream only with a *ticket* that it has issued, and only whi
 every stream that it has admitted since then. Nothing is stored, and no clocks are compared.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import NamedTuple
 

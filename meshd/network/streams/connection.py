@@ -9,8 +9,6 @@ to delay and not to loss.
 All times are nanoseconds of real time, regardless of the speed of the mission clock.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The problems of other nodes, as known from their reports and from this node's observations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """The state machine that finds this node's problems, reports them, and collects those of others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

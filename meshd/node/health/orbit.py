@@ -1,7 +1,5 @@
 """Finds the problems of a satellite's own orbit, which are the ones that it reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.orbits.sky.expiry import describe_expiries, expiries

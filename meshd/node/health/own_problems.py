@@ -1,7 +1,5 @@
 """The problems of this node: lasting conditions, and counts of one-off events."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Decides when a node publishes its health report, so that changes cannot cause a flood."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from meshd.base.waits import Backoff

@@ -4,8 +4,6 @@ Each result is stored after a checksum of the cipher's input. Without it, a repl
 different payload would get the recorded ciphertext, and so would seem to send the same frame.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 

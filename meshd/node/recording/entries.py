@@ -1,7 +1,5 @@
 """Defines the entries that make up a recording. Each is stored as a tagged msgpack array."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

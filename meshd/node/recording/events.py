@@ -3,8 +3,6 @@
 A contact plan is encoded as its digest, and a roster as its signed records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """Records the events and effects of a running node in memory, until they are written to disk."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Encodes contact plans for a recording, and restores identical contacts and light delays."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

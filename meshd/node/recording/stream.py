@@ -6,8 +6,6 @@ the end of each block so that a truncated file can be read up to its last comple
 block, each entry is preceded by its length as a u32.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A tag does not change when its class is renamed, so that old recordings still re
 their hashes.
 """
 
-from __future__ import annotations
-
 from meshd import core
 
 TAGS: dict[type, str] = {

@@ -1,7 +1,5 @@
 """The inputs of a request's checks: the node, the time, the caller and the host's facts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Protocol
 

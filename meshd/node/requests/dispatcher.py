@@ -1,7 +1,5 @@
 """Runs the procedures of a node's requests, and keeps those that wait until their deadlines."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The requests that drain a node and end its drain."""
 
-from __future__ import annotations
-
 from meshd.core import DrainChanged, Draining
 from meshd.core.answers import RequestResult
 from meshd.core.operator_requests import (

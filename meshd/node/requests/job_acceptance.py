@@ -1,7 +1,5 @@
 """Waits for the node to accept a job, and tells the submitter what the acceptance is worth."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.core import JobRetried, JobSubmitted, ReportJob

@@ -4,8 +4,6 @@ A job that no known node can run is refused at once, because it would otherwise 
 deadline.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress

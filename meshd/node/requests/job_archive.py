@@ -1,7 +1,5 @@
 """Loads the archived jobs that a request names, so that its checks find them like others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.core import JobsWanted

@@ -1,7 +1,5 @@
 """Cancels a job, through its leader if that is another node."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from meshd.core import JobCancelled

@@ -1,7 +1,5 @@
 """Checks the requests about jobs that follow others, and explains why such a job has failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Asks other nodes what they keep of an ended job, before a request relies on them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from meshd.core import JobInspected

@@ -1,7 +1,5 @@
 """Finds the job that a user means by an id, a prefix of an id, or an identity."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 

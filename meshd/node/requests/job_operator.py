@@ -5,8 +5,6 @@ it means any operator, as every release reads it. `resolve_operator` translates 
 that of the nodes, so it must be applied exactly once. `as_written` translates it back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

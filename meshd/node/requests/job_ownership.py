@@ -1,7 +1,5 @@
 """Refuses requests about another operator's jobs, and says who has cancelled or removed a job."""
 
-from __future__ import annotations
-
 from meshd.node.requests.context import RequestContext
 from meshd.scheduler.jobs.identity import given_id
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR

@@ -1,7 +1,5 @@
 """Checks the ids with which a request names the job whose outputs it takes or removes."""
 
-from __future__ import annotations
-
 from meshd.node.requests.context import RequestContext
 from meshd.scheduler.jobs.attempts import first_id
 from meshd.scheduler.jobs.identity import given_id, is_void, stem_of

@@ -1,7 +1,5 @@
 """Deletes ended jobs, their results and their published outputs."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec import UNSET

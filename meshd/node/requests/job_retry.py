@@ -1,7 +1,5 @@
 """Checks whether a job can be retried, and starts its next attempt."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core import JobRetried

@@ -1,7 +1,5 @@
 """Finds the earlier job that a submission names in `reuse`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.node.requests.context import RequestContext

@@ -1,7 +1,5 @@
 """Asks the holders of a job's unfinished shards how their runs are doing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ that nobody configured, it runs with a warning, because `memory_mb` was once onl
 A shard that is expected to outlast its time limit gets a warning too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Refuses a job that cannot start in time, and warns of one that has to wait."""
 
-from __future__ import annotations
-
 from meshd.cluster.outages import FOREVER, first_unblocked
 from meshd.core.job_requests import (
     StartPrediction,

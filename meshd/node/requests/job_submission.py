@@ -1,7 +1,5 @@
 """Checks a submitted job, and starts it unless the submission repeats an earlier one."""
 
-from __future__ import annotations
-
 import math
 import re
 

@@ -1,7 +1,5 @@
 """Puts into words what a job and each of its shards wait for, as the scheduler reports it."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 
 from meshd.core.wait_status import AwaitedResource, ShardWait, WaitStatus

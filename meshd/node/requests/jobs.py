@@ -1,7 +1,5 @@
 """The procedure for each request about jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The procedure for each request about standing jobs, services, outages and drains."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The requests that plan and cancel the outages of nodes."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

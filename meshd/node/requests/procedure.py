@@ -5,8 +5,6 @@ the node by yielding an event, which the node handles at once. No other event co
 its statements unless it yields a wait, so a check and the change that it allows are atomic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ It works at any node, except that a service without guardians is asked, stopped 
 at its home.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ refuse with the certainty that nothing has happened. Once a copy of the call has
 only committed state can decide it, and without that its outcome is unknown.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 

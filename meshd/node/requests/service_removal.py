@@ -1,7 +1,5 @@
 """The removal of a stopped service and of its last state."""
 
-from __future__ import annotations
-
 import shlex
 
 from meshd.core.service_calls import CallService, ServiceCalled, ServiceReported

@@ -4,8 +4,6 @@ The search asks the nodes whose presence advertises the name and the sites in th
 and follows their referrals to the present guardians. It changes no service.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The requests that start, ask and stop services."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The requests that start, replace, stop and remove standing jobs, and release their results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import msgspec

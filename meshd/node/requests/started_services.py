@@ -3,8 +3,6 @@
 That node may be lost, so the request also asks the other nodes that advertise any service.
 """
 
-from __future__ import annotations
-
 from meshd.base.names import some_names
 from meshd.core.service_calls import ServiceCalled
 from meshd.core.started_services import ListStartedServices, StartedServices

@@ -13,8 +13,6 @@ The data rate is a share of the link's peak rate: the product of a log-normal fa
 another for each 100 ms, and a dip at the slot's edge.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from typing import Annotated, NamedTuple, TypeAlias

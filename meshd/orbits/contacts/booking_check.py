@@ -16,8 +16,6 @@ A station stays restricted to booked passes when its last booking has ended or i
 `with_bookings` gives a constellation the bookings with which a daemon starts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace

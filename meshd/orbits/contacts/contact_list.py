@@ -1,7 +1,5 @@
 """The contacts of one site or one pair of sites, with an index for lookups by time."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator
 from functools import cached_property

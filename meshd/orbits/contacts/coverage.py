@@ -5,8 +5,6 @@ plan. The times are the zero crossings of a margin function, which is non-negati
 satellite is over the region (see `intervals_above_zero`).
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_right
 from collections.abc import Callable

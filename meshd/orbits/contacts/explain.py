@@ -5,8 +5,6 @@ physical obstacle if there is one, and a choice of the link policy otherwise. `L
 their input: the positions of all sites at one instant, and the limits of the policy.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ many pairs of sites at once, it computes the margin at an instant (a number that
 exactly when all limits are met) and the time intervals in which a link is possible.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Removes the intervals in which sites are out of service from a contact plan."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -6,8 +6,6 @@ subtract the time that laser terminals need to lock on, and a safety margin for 
 elements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 

@@ -4,8 +4,6 @@ The publisher of a version lists the links that are up when it takes effect. All
 those pairs (`policies/kept.py`), without having to know the sky that came before.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple, TypeAlias

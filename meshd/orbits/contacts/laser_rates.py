@@ -6,8 +6,6 @@ for the terminal's full rate. Like a modem with adaptive coding, a link steps th
 Each step is a contact of its own, since a contact has one rate.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from meshd.orbits.contacts.plan import ContactColumns

@@ -5,8 +5,6 @@ settings. Neighbouring nodes must use the same policy, which they check by compa
 `LinkPolicy.code`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Removes the seconds in which a satellite is behind an obstruction from its passes."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from meshd.orbits.contacts.intervals import Intervals, merge_adjacent, sorted_intervals

@@ -6,8 +6,6 @@ plan, including the derived results in its `cache`. `build_plan` predicts a plan
 constellation, and `plan_from_contacts` makes one from an explicit list of contacts.
 """
 
-from __future__ import annotations
-
 import hashlib
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ elements have changed. Both use a `PlanBuilder`, which holds the intermediate re
 the plan's cache so that the next plan can reuse them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

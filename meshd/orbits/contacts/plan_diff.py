@@ -1,7 +1,5 @@
 """Comparison of two contact plans, contact by contact. Sites are matched by name."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple, TypeAlias
 

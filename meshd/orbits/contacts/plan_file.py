@@ -6,8 +6,6 @@ byte-shuffled (all lowest bytes first), and the columns are then compressed toge
 Positions are not stored, so reading a plan requires the constellation that it was predicted from.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 

@@ -1,7 +1,5 @@
 """The rates and round-trip times of a site's planned links, which size its transfer budget."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import TypeAlias

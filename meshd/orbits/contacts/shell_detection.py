@@ -7,8 +7,6 @@ shell, gaps of more than 0.9 degrees in the ascending node separate planes, each
 least 3 members. The thresholds fit the Starlink and OneWeb catalogues of 2025-09-23.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Finds the satellites that a ground policy starves: they are in view, but get almost no link."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from meshd.base.names import some_names

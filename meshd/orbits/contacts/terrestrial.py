@@ -5,8 +5,6 @@ whole plan, as if all were on one wide-area network. Stations then relay like sa
 that comes down at any of them reaches all the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations

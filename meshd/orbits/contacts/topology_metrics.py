@@ -1,7 +1,5 @@
 """Metrics of a plan's laser topology: connectivity, links per satellite and link churn."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -8,8 +8,6 @@ for low Earth orbits. The error of the cubic is h^4/384 times the fourth derivat
 which is at most n^4 a = 1.1e-8 km/s^4 (step h, mean motion n, semi-major axis a).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Commands, studies, daemons and scenarios all take their warnings from `UNUSED_SE
 that are invalid, or that a lattice does not model, are refused by `policy_with` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Drafts a whole version of the sky from an operator's request, for daemons and the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ Start with `graph.py`, which represents the contact plan as arrays, and `shortes
 simplest search over it. A site is a satellite or a ground station.
 """
 
-from __future__ import annotations
-
 import pkgutil
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It finds the same path as the search to all sites in `earliest_arrival.py`, even in case of ties.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 import numpy as np

@@ -9,8 +9,6 @@ Kernels that few users need live in a package of their own. The functions here t
 directory as `package`, and then use a separate cache directory whose key also covers its sources.
 """
 
-from __future__ import annotations
-
 import hashlib
 import pickle
 import sys

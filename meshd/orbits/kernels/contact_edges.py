@@ -6,8 +6,6 @@ is then bisected to a microsecond. Where samples of equal sign could hide a peak
 golden-section search looks for it, so that contacts and gaps shorter than a step are found too.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple, TypeAlias
 

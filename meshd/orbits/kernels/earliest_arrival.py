@@ -14,8 +14,6 @@ restarts with narrower buckets. All states in the current bucket are therefore f
 expanded in any order.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The contact plan as a graph in compressed sparse row (CSR) form, for the search kernels."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 import numpy as np

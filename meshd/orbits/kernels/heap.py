@@ -1,7 +1,5 @@
 """A 4-ary min-heap in a preallocated array, whose entries are ordered by two integer keys."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import numpy as np

@@ -3,8 +3,6 @@
 A node is one row of a table: an instant with a position and a velocity (a state).
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

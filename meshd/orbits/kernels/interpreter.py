@@ -6,8 +6,6 @@ bits, and only while that is cheaper than waiting for the compiler. Otherwise th
 machine code (deoptimisation), so the tier never changes a result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from itertools import count

@@ -1,7 +1,5 @@
 """A linear merge that finds the site pairs whose time intervals differ between two sorted lists."""
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 import numpy as np

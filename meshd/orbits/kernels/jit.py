@@ -3,8 +3,6 @@
 This module is imported only when a kernel is first called, because Numba takes 100 MB of memory.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import cache

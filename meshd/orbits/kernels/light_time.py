@@ -4,8 +4,6 @@ The floating-point operations are exactly those of `Trajectory`, so that kernels
 agree to the nanosecond.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple, TypeAlias
 

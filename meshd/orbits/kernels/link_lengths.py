@@ -1,7 +1,5 @@
 """Link lengths at both ends of a short time span, and bounds on how they vary in between."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple, TypeAlias
 

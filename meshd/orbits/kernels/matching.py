@@ -3,8 +3,6 @@
 Pairs are taken best first, provided that both satellites still have a free terminal.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 import numpy as np

@@ -6,8 +6,6 @@ reached within the bound. Each path is written to one row of an array that the c
 its shape limits both the number of paths and their length, including the terminating -1.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 import numpy as np

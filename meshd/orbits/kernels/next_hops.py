@@ -6,8 +6,6 @@ That takes one addition and one comparison per column, which SIMD instructions d
 at once. Sites whose neighbours have not changed are skipped.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 import numpy as np

@@ -4,8 +4,6 @@ J2 is the effect of the Earth's oblateness. Its secular part rotates the ascendi
 perigee at constant rates.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ where u is the angle travelled along the orbit. A and B follow from one position
 each satellite, so the distance between them is known for the whole orbit.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple, TypeAlias
 

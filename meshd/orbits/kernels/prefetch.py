@@ -5,8 +5,6 @@ data that was just read. However, its queue shows which sites come next, so thei
 prefetched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, cast

@@ -12,8 +12,6 @@ advancing `free`, because a write is faster than a branch. Indices are unsigned,
 checks every signed index for negative wraparound.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 import numpy as np

@@ -7,8 +7,6 @@ range. The units differ, so only the sign of a margin and its behaviour near 0 a
 margin is -inf if a site's position is unknown.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple, TypeAlias
 

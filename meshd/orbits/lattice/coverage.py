@@ -4,8 +4,6 @@ The region is defined as in `meshd.orbits.contacts.coverage`, but it is sampled 
 only the satellites on nearby arcs of their rings are looked at.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

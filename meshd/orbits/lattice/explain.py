@@ -1,7 +1,5 @@
 """Explains to a user why two sites of a lattice have no link, or why their link ended."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from meshd.orbits.contacts.explain import LinkGeometry

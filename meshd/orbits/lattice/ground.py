@@ -1,7 +1,5 @@
 """Ground access in a lattice: which shells stations use, and which satellites they see when."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Defines `Lattice`, which computes the positions, links and contacts of any site on demand."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field

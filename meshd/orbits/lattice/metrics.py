@@ -1,7 +1,5 @@
 """Measures the topology of a lattice: connectivity, links per satellite and link churn."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ satellites on it are a run of slots. Times are seconds after `WALKER_EPOCH`, and
 radians at the Earth's centre.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

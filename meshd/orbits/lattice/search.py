@@ -1,7 +1,5 @@
 """Finds the cheapest path between two sites of a lattice, exactly and on demand."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Runs every kernel of the lattice once, which compiles it or loads it from the cache."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts.link_policy import policy_with
 from meshd.orbits.lattice.lattice import Lattice
 from meshd.orbits.lattice.search import PathFinder

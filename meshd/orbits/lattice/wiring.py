@@ -6,8 +6,6 @@ several interleaved strands, and any other ring as one, so that one rule serves 
 Every number here decides which satellites link, so changing one needs a new policy code.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

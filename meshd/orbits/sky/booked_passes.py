@@ -1,7 +1,5 @@
 """The passes that operators have booked at ground stations whose antennas they rent."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.orbits.sky.timescale import DAY, format_time

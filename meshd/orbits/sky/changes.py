@@ -4,8 +4,6 @@ Each change has a `key`, and replaces any earlier change with the same key. It a
 `site` whose operator may make it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from compression import zstd
 from typing import Annotated, TypeAlias

@@ -1,7 +1,5 @@
 """A built-in table of city coordinates, so that users can add ground stations by name."""
 
-from __future__ import annotations
-
 from meshd.base.names import fold, not_found
 from meshd.orbits.sky.stations import GroundStation
 

@@ -12,8 +12,6 @@ Gossip carries each element set as a separate signed `Orbit` record. `orbit_of` 
 convert between the two forms.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace

@@ -1,7 +1,5 @@
 """Defines SGP4 mean orbital elements and catalogues of them, and validates both."""
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import math

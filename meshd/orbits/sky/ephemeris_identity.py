@@ -4,8 +4,6 @@ Sources disagree about names: CelesTrak's `STARLINK-11226 [DTC]` is SpaceX's `ST
 catalogue numbers and international designators decide, and names only where those are missing.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter

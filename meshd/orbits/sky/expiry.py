@@ -1,7 +1,5 @@
 """Predicts when the elements or the ephemeris of each satellite run out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

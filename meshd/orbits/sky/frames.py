@@ -7,8 +7,6 @@ polar motion (10 m) and UT1 - UTC (up to 0.9 s), so satellites and stations stay
 each other.
 """
 
-from __future__ import annotations
-
 from functools import cache, lru_cache
 from typing import Any, TypeAlias
 

@@ -12,8 +12,6 @@ epoch pass through the Earth. The `honest:` presets have the same satellites, la
 cities, but require the minimum elevation above the true horizon.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from functools import cache

@@ -1,7 +1,5 @@
 """Computes the mean orbital elements of many satellites at a common instant."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

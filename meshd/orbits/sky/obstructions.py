@@ -5,8 +5,6 @@ is at the top and east is on the right. The distance from the centre is proporti
 from the zenith (an azimuthal equidistant projection).
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Resolves a place that a user has typed: a site name, a city, coordinates or a node number."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshd.base.intake.places import parse_point

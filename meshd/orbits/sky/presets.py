@@ -1,7 +1,5 @@
 """Named constellations from regulatory filings and papers, each with the source of its numbers."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace

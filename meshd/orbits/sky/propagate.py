@@ -5,8 +5,6 @@ instants. States are in SGP4's frame, TEME (true equator, mean equinox), as arra
 (instants, satellites, 3). The module also has the formulas for the secular drift caused by J2.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping, Sequence

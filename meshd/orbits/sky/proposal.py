@@ -1,7 +1,5 @@
 """Turns an operator's files into the changes of a version of the sky, and reports what they do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 

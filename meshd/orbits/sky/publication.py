@@ -5,8 +5,6 @@ A change is removed only if a later one of the same author replaces it, so the s
 whichever versions of other authors a node holds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ The outlines in `regions.json` are simplified from Natural Earth (naturalearthda
 the public domain. `tests/orbits/sky/make_regions.py` writes that file.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from importlib.resources import files
 from typing import Literal, TypeAlias

@@ -20,8 +20,6 @@ All nodes of a mesh must use the same version:
    designator. Presets use this version only if it can change their links.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import fields, replace
@@ -44,7 +42,7 @@ NO_NUMBER = (0, 99_999)
 _TLE_STEP_NS = 864 * MICROSECOND
 """Resolution of a TLE's epoch: its last digit is 1e-8 days."""
 
-_FLOATS = tuple(field.name for field in fields(Elements) if field.type == "float")
+_FLOATS = tuple(field.name for field in fields(Elements) if field.type is float)
 """Names of the floating-point fields of `Elements`."""
 
 

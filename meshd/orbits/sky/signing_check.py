@@ -4,8 +4,6 @@ The daemon is trusted to match satellites with sites. It cannot make the operato
 station that the operator did not supply, or a kind of change that was not asked for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Sequences over all sites of a very large constellation, whose items are computed on access."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

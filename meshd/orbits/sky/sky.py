@@ -1,7 +1,5 @@
 """Defines `Sky`, a constellation with its ground stations, and the functions that build it."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter

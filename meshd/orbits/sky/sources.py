@@ -3,8 +3,6 @@
 The result is a `LoadedSky`, which also reports rejected entries and warnings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Warns about stale orbital elements and estimates the position error that they cause."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Defines ground stations and converts between geodetic, Earth-fixed and inertial coordinates."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Computes the direction of the Sun and the Earth's shadow, in the inertial frame (TEME)."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from meshd.orbits.sky.propagate import EARTH_RADIUS_KM

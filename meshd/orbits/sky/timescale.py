@@ -4,8 +4,6 @@ UT1 is taken to equal UTC. They differ by less than 0.9 s, which moves a station
 at most 0.42 km. Leap seconds are not counted, as in POSIX time and in element sets.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from calendar import isleap

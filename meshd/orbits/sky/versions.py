@@ -7,8 +7,6 @@ It lists its sites in a canonical order, so nodes that were started with differe
 once the versions cover their differences.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 

@@ -4,8 +4,6 @@ Angles are in degrees, and altitudes are above the WGS-84 equatorial radius. Mea
 derived from altitude, so the two cannot disagree, as they do in some other projects.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Literal, TypeAlias

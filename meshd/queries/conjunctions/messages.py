@@ -3,8 +3,6 @@
 A message describes one close approach: its time, and each object's state and covariance then.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Decides which close approaches call for a planned outage, and of which satellites."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

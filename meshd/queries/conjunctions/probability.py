@@ -6,8 +6,6 @@ then the integral of the combined error over a disc of the hard-body radius, in 
 plane, which is perpendicular to the relative velocity.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

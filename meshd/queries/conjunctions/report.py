@@ -1,7 +1,5 @@
 """The results of `meshd conjunctions`, in the form in which `--json` prints them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -6,8 +6,6 @@ A k-d tree finds the pairs that could meet within the minute, the straight line 
 of them, and a polynomial through six positions gives the closest instant of the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

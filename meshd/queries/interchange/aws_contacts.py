@@ -4,8 +4,6 @@ The shapes are `ListContactsResponse` and `ListSatellitesResponse` of botocore's
 contact names its satellite only by an ARN, to which the list of satellites adds a catalogue number.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Decides from a provider's status whether a pass is rented."""
 
-from __future__ import annotations
-
 import re
 
 from meshd.base.names import fold

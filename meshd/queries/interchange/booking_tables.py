@@ -1,7 +1,5 @@
 """Reads tables of booked passes, in which each row has a station, a satellite and two times."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

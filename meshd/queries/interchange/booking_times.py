@@ -1,7 +1,5 @@
 """Parses the times and lengths of booked passes, as providers and spreadsheets write them."""
 
-from __future__ import annotations
-
 import re
 
 from meshd.base.intake.dates import LOCAL_DATE, unix_instant

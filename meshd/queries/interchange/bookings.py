@@ -3,8 +3,6 @@
 The rows are checked against a constellation by `meshd/orbits/contacts/booking_check.py`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ Positions are sampled every 30 s, in metres, and Cesium interpolates them with p
 rotation Cesium uses.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -5,8 +5,6 @@ down at the end of either. Both writers therefore start from the disjoint contac
 `whole_contacts`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import NamedTuple, TypeAlias

@@ -3,8 +3,6 @@
 GraphML holds the links of one instant. GEXF holds all contacts in the plan's window.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.base.escaping import for_xml

@@ -8,8 +8,6 @@ HDTN ignores keys that it does not know. meshd adds three, so that it can read b
 lacks: the plan's `epoch`, the `names` of its nodes, and each contact's exact `lightTime`.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ its ground radio. A station has only interface 0. This matches satgenpy's
 `algorithm_free_one_only_over_isls`, whose README defines the formats.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ contacts that work in one direction only, and contacts of one pair that overlap.
 and `two_way` remove these for the users of a plan that cannot represent them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence

@@ -11,8 +11,6 @@ probabilities, so a contact with a confidence of 0 is left out, and one below 1 
 with a warning.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence

@@ -5,8 +5,6 @@ positions in meshd, mostly along the track, because it adds the short-period J2 
 orbits leave out. The difference does not grow over time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Sums what a daemon in a lattice knows about loads by zone, for the dashboard."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 

@@ -4,8 +4,6 @@ A frame describes each shell by the few numbers of its formula, from which the p
 position itself. Only the sites about which there is more to say are listed.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterator
 

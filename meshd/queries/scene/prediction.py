@@ -1,7 +1,5 @@
 """Computes the dashboard's orbit frames from a contact plan."""
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 

@@ -4,8 +4,6 @@ Times are Unix timestamps in seconds, on the mission clock. Nodes are identified
 the node's site, or its name if it has no site. All daemons of a mesh use the same keys.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tracks which node held each shard and when, for the dashboard's timeline."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from itertools import takewhile
 from typing import Literal

@@ -6,8 +6,6 @@ where they have always been. Whoever needs the full record has it loaded first, 
 scheduler's ordinary queries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice

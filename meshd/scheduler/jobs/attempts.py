@@ -6,8 +6,6 @@ the previous attempt marked as delivered. Users keep the job's first id, which t
 the latest attempt.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterator
 

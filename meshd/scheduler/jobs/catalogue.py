@@ -1,7 +1,5 @@
 """The read-only view through which the rest of a node looks up its jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from meshd.scheduler.jobs.attempts import attempt_ids

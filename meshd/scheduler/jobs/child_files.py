@@ -1,7 +1,5 @@
 """Tracks which shards of a child job have their files on the child's host."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

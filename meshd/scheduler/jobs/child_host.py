@@ -5,8 +5,6 @@ their results cross the constellation together, on one path. A child that is no 
 deleted, and so are all children after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import islice

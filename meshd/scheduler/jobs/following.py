@@ -6,8 +6,6 @@ write-once record, the `JobStart`, replaces the template by the real shards. Eve
 therefore runs the same shards with the same inputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Annotated
 

@@ -7,8 +7,6 @@ accepted, and each later shard starts when its inputs exist. If a node fails, on
 placed again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import pairwise
 

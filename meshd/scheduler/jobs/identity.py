@@ -6,8 +6,6 @@ hash of the node and the time of its submission. Nodes use the identity in all m
 Users see the id that they gave. A random id is its own identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 

@@ -12,8 +12,6 @@ A user may choose an id that looks like a task or a turn. It then always gets a 
 a tag is a user's job whatever its stem is. No choice of an id can therefore get a job deleted.
 """
 
-from __future__ import annotations
-
 import re
 from enum import Enum, auto
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The causes for which a job misses its deadline, and the rule that chooses exactly one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import StrEnum
 

@@ -8,8 +8,6 @@ Only the daemon that accepted a job has an entry for it, whichever node coordina
 The ledgers of all daemons therefore add up without counting anything twice.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, field
 from itertools import islice

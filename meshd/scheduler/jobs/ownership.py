@@ -5,8 +5,6 @@ nodes may cancel, retry, remove or stop it, whichever node leads it. On all othe
 are foreign, and yield their room to those of the node's own operator.
 """
 
-from __future__ import annotations
-
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.states import JobRow

@@ -4,8 +4,6 @@ A shard's upward rank is the estimated run time of the longest chain of shards t
 (Topcuoglu 2002). Placing the highest first gives the links and the slots to the critical path.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Signing and verification of work receipts, which state what a shard's result cost to compute."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace

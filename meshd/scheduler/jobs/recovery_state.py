@@ -1,7 +1,5 @@
 """The state of a restored node's inquiries about its unfinished jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The stored record of who has removed the latest jobs, with their attempts' tombstones."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from typing import NamedTuple

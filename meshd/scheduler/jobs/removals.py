@@ -8,8 +8,6 @@ The same outbox carries the removal of a job's published outputs, under the name
 Each holder passes that on to the nodes of its second copies, which the job's home may not know.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice

@@ -4,8 +4,6 @@ The leader encodes its job as rows. Followers validate the rows before they stor
 a newly elected leader rebuilds the job from them.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterable, Mapping, Sequence

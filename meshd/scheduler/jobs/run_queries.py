@@ -5,8 +5,6 @@ contact waits for its pass, and the answer is cached for the next request. In a 
 a child job relays between the parent and the child's holders.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec.structs import replace

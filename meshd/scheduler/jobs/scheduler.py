@@ -4,8 +4,6 @@ The components are public attributes of `Scheduler`, so that callers can query t
 `Scheduler.catalogue` looks up jobs, and `Scheduler.view` returns a summary of all components.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from enum import StrEnum, auto
 from random import Random

@@ -4,8 +4,6 @@ A setting is part of the key unless it is listed here as irrelevant. A field tha
 therefore makes shards run again until somebody decides otherwise.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from hashlib import blake2b

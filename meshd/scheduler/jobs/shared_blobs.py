@@ -1,7 +1,5 @@
 """Finds the blobs that several shards of a job read, which spread from holder to holder."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from protocols.jobspec import JobSpec, image_cids, part_cids, wheel_cids

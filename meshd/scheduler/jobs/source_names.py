@@ -4,8 +4,6 @@ A source name has no node, no job id and no shard number, so it is the same in e
 pipeline. It is derived from `JobRow.input_names`, where a published input is labelled NODE:NAME.
 """
 
-from __future__ import annotations
-
 import re
 
 from meshd.network.files.outputs import SOURCE_MARK

@@ -4,8 +4,6 @@
 node returns to status queries.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated, TypeAlias

@@ -5,8 +5,6 @@ otherwise a lower bound. `AcrossPasses` checks the best candidate against a `For
 and chooses again until the best has been checked. A connected mesh thus costs one check per shard.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import numpy as np

@@ -10,8 +10,6 @@ free. If probing would cost more time than it saves, shards are placed from beac
 the work of one shard, and a row is a node's index in the `CandidateTable`.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Iterator, Sequence

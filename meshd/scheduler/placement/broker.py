@@ -1,7 +1,5 @@
 """The entry point to placement: `ResourceBroker` turns placement requests into node choices."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The search for the nearest candidate nodes, with a cache of each node's assessment."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple, TypeAlias

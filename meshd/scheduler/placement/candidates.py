@@ -4,8 +4,6 @@ Each node's load beacon and route yield one `Candidate`. Code that compares node
 works on the arrays, which `CandidateCache` updates incrementally between requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache

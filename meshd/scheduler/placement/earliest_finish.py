@@ -6,8 +6,6 @@ links between the chosen nodes, so the best node for one stage alone may not be 
 pipeline, and a beam search is used.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

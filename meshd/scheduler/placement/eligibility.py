@@ -1,7 +1,5 @@
 """The rules about nodes that all kinds of work share, besides those in `constraints`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from protocols.record import Beacon

@@ -5,8 +5,6 @@ claims. For each type of work it fits an exponentially weighted linear regressio
 of the measured time on the logarithm of the claimed time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Explains a placement for `meshd job explain`: why each candidate was or was not chosen."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 

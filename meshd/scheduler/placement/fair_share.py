@@ -1,7 +1,5 @@
 """The recent use of the mesh by each user of one coordinator, as in Slurm's fair share."""
 
-from __future__ import annotations
-
 from protocols.types import MINUTE, Duration, Instant
 
 HALF_LIFE_NS = 30 * MINUTE

@@ -5,8 +5,6 @@ deliver it first. A blob that an earlier shard brings to a node counts as there 
 arrival. The times follow from the routes of the moment, and `Forecast` corrects them for gaps.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace

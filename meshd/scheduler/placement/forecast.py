@@ -4,8 +4,6 @@ The offer and the inputs go up, the shard queues and runs, and its result comes 
 at which it exists. Each link of that chain may have to wait for a pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple

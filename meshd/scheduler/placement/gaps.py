@@ -1,7 +1,5 @@
 """Predicted gaps in contact between this node and the nodes with which it runs jobs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshd.cluster.cluster import Cluster

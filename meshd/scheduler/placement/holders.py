@@ -5,8 +5,6 @@ blob is a further holder, so the blob needs to cross a slow link only once. The 
 `NodeContext.blob_holders`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cache, partial

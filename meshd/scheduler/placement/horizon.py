@@ -1,7 +1,5 @@
 """The load that placement assumes for nodes whose routine beacons do not reach this node."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from meshd.cluster.cluster import Cluster

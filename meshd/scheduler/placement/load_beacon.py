@@ -7,8 +7,6 @@ A node whose slots are full gives its beacon a hold time, and is silent for the 
 A node that announces its condition is never silent for longer than `CONDITION_PERIOD_NS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """The loads that nodes have reported: their idle loads, latest beacons and recent bids."""
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Wraps the scheduler's messages in packets, each with a unique packet id."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 import protocols

@@ -5,8 +5,6 @@ any other node is not a candidate. `LoadReports` keeps the nodes' reports for it
 `CandidateSearch` caches its assessments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from functools import cache, partial
 from itertools import islice, takewhile

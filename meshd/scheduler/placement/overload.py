@@ -5,8 +5,6 @@ are planned in the order of their deadlines. Whenever one would be late, the lon
 up, because that saves the most time for the others.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 from itertools import groupby

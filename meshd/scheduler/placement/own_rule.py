@@ -5,8 +5,6 @@ describe them, and its choice is final: no shard is batched, or stolen by an idl
 Each coordinator has its own instance of a class, which learns through `on_result` if it has one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from random import Random

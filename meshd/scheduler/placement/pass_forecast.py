@@ -1,7 +1,5 @@
 """Predicts the next pass that a shard needs, and when its result arrives."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from meshd.cluster.tolerances import PLACEMENT

@@ -4,8 +4,6 @@ Other nodes do not report when they start a shard, so their queues are inferred 
 bookings.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The room in a node's queue, as a shard of a given priority and user finds it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshd.scheduler.placement.candidates import Candidate

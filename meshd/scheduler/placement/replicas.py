@@ -1,7 +1,5 @@
 """Chooses the nodes that replicate a job's state (its guardians), from predicted routes."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Collection, Iterator, Set

@@ -1,7 +1,5 @@
 """The load that one node has reported, in its beacon or in a more recent bid."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import NamedTuple

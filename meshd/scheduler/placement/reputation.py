@@ -4,8 +4,6 @@ Such a node gets no work for a while. The penalty backs off exponentially, by a 
 each further wrong result.
 """
 
-from __future__ import annotations
-
 from meshd.base.waits import Backoff
 from protocols.types import MINUTE, Instant, NodeId
 

@@ -1,7 +1,5 @@
 """The inputs to placement: a `PlacementRequest` for some shards, and a `Lot` for each shard."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The made-up views and shards on which a user's placement rule is tried before it is used."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import TypeAlias
 

@@ -1,7 +1,5 @@
 """The objects that a user's placement rule is given, and the refusal that it may return."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from itertools import pairwise

@@ -4,8 +4,6 @@ A satellite cannot report the offers that still wait for its pass. Without this 
 coordinator would take the same next pass for empty, and most of their inputs would miss it.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import defaultdict
 from collections.abc import Hashable

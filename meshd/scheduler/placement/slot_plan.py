@@ -1,7 +1,5 @@
 """The sizes of shards, and the prediction of when a node has room for one more."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 from typing import NamedTuple

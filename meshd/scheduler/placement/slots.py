@@ -5,8 +5,6 @@ predicts when there will be room in order to answer probes, and picks tasks for 
 The caller identifies tasks by keys of its own choice.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace

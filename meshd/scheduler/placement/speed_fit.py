@@ -6,8 +6,6 @@ whether the nodes differ at all, so equal nodes stay equal however much their sh
 do differ, each node's effect is shrunk towards zero by its uncertainty (empirical Bayes).
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, deque
 from collections.abc import Hashable, Iterable, Sequence

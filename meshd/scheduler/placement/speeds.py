@@ -7,8 +7,6 @@ the same type of work on other nodes, or after a backup copy has overtaken it. T
 and a run at the usual speed ends it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable
 from typing import NamedTuple

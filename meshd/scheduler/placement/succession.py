@@ -5,8 +5,6 @@ serves, and its successor is prepared `AHEAD_NS` before it leaves. Only the node
 knows can be chosen, so `PassFinder` also names the sites that are worth looking up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """Creates a node's power supply, which gets its sunlight from the constellation's geometry."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SimulatedSun, Sunlight, SunlightHistory
 from meshd.scheduler.power.solar_supply import SolarSupply

@@ -1,7 +1,5 @@
 """The cost of transferring shard inputs: their sizes, their holders and the links between."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """The record of why a shard waits, like a condition of an object in Kubernetes."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ move its data. With a contact plan the broker then considers more candidates, an
 coordinator starts child jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.scheduler.placement.candidates import Candidate

@@ -1,7 +1,5 @@
 """The running totals from which a battery's mean charge and its wear follow."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.orbits.sunlight import Sunlight

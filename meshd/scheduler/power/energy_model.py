@@ -10,8 +10,6 @@ computers are warmer than the structure by a rise that follows their own load wi
 lag. This approximates two coupled bodies of which one has a much smaller heat capacity.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A node publishes the forecast once instead of each report, and the others read i
 This is dead reckoning, as in distributed simulation: only a departure from the prediction is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from meshd.orbits.sunlight import Sunlight

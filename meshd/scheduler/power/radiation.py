@@ -5,8 +5,6 @@ Upsets are most frequent over the South Atlantic, where the inner Van Allen belt
 the Earth. Rates are relative to a quiet low Earth orbit.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

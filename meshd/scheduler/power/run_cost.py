@@ -1,7 +1,5 @@
 """Penalties for the battery drain and heat of a run, which placement adds to its finish time."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray

@@ -5,8 +5,6 @@ forecast (`worst_case`). It admits the shard only if the battery stays above its
 allowed charge, and the spacecraft stays below its temperature limit.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Container
 from copy import copy

@@ -1,7 +1,5 @@
 """Solar array, battery and radiator parameters of the built-in spacecraft, with their sources."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """A user's description of a spacecraft, as a file or a scenario's `[node.craft]` table holds it."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

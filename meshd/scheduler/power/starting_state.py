@@ -5,8 +5,6 @@ the last time at which its state is known. If there is no such time, it has been
 its battery is in the periodic steady state of its orbit.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

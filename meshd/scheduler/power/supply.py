@@ -4,8 +4,6 @@
 `solar_supply.py` implements it for a satellite with a battery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """The answers that a guardian or a sink gives to a restored node, or about a predecessor."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ therefore asks every node that it knows for its jobs, since their guardians may 
 those that have one, and copies the record once its end is committed. None of this involves a vote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace as copy_with

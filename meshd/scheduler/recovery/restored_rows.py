@@ -6,8 +6,6 @@ keeps each unfinished job of its own as an ended one with the status "unknown". 
 a job. `recovery` then asks the other nodes what has become of it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

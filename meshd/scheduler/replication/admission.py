@@ -12,8 +12,6 @@ Release 0.5.0 knows no quotes. It readmits a member by listing it as absent, and
 applies whenever the leader or the follower runs that release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ could overtake a commit on a stalled disk, although the quorum counts that disk.
 ordered, so rewriting the `HardState` makes such a message wait for all earlier ones.
 """
 
-from __future__ import annotations
-
 from msgspec import msgpack
 
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode

@@ -1,7 +1,5 @@
 """The configuration of a Raft member, in which the groups of jobs and of services differ."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 The leader cannot see that for itself, because a learner may fetch from any holder of a blob.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 

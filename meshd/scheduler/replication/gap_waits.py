@@ -5,8 +5,6 @@ message waits in the network's custody instead, and silence counts only once the
 A pass can also fail unexpectedly, so a member behind passes gets time for that to be reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

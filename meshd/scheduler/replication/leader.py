@@ -7,8 +7,6 @@ A register that needs several messages is not sent blindly. As in etcd's probing
 that has not answered is first asked what it has stored.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from dataclasses import dataclass, field
 

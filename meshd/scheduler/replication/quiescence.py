@@ -9,8 +9,6 @@ leader has restarted or has lost a group, or the follower has restarted, timed o
 The other side then resumes the timers of all groups, and Raft's ordinary rules decide the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

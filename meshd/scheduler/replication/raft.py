@@ -18,8 +18,6 @@ The code is sans-I/O. Methods take the current time and return a `RaftOutput`, w
 must persist before it sends the messages. `reconfiguration` decides which nodes should be members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 
 import msgspec

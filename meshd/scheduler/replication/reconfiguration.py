@@ -4,8 +4,6 @@ It decides when a member counts as lost, which learners to invite and promote, a
 membership is. `RaftNode` carries out the change by joint consensus.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 

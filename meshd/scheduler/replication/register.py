@@ -9,8 +9,6 @@ tell from a slow network. Whoever holds a value therefore holds its rows and its
 proves that a quorum has them, and a new leader has nothing to fetch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -7,8 +7,6 @@ at the first sign of trouble. Every offer expires, because that detector misses 
 Only timers are affected, and each extra message is a copy of an earlier one, so Raft stays safe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol

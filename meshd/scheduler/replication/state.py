@@ -3,8 +3,6 @@
 The module also splits a large state into messages and reassembles it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Detects poison messages: letters on which a resident program fails again after each restart."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from itertools import islice

@@ -1,7 +1,5 @@
 """An origin's record of the latest versions of its programs, to which a user can revert."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 
 import msgspec

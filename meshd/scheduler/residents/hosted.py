@@ -1,7 +1,5 @@
 """Describes a node's resident programs to the scheduler, which runs commands beside them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.core.effects import ProgramAccess

@@ -1,7 +1,5 @@
 """The side of resident programs that runs them: it takes orders, fetches files and reports."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from msgspec import msgpack

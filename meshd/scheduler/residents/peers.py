@@ -1,7 +1,5 @@
 """The rules about other nodes that both sides of a resident program share."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.core.residents import ResidentNodeView
 from meshd.core.trust.trust import Trust

@@ -1,7 +1,5 @@
 """The machine of a node that starts resident programs on other nodes, and runs theirs."""
 
-from __future__ import annotations
-
 import shlex
 
 from meshd.core import (

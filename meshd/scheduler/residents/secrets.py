@@ -1,7 +1,5 @@
 """The secret variables of resident programs, and the masking of their values in texts."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """Keeps the process of a resident program running, and rolls back a version that keeps failing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import blake2b

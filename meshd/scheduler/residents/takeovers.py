@@ -4,8 +4,6 @@ The stamp of a takeover is a fencing token. A node stores the highest that it ha
 name, and refuses the orders of origins with a lower one, so their order of arrival does not matter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from meshd.scheduler.residents.copy_rows import CopyRow

@@ -1,7 +1,5 @@
 """Predicts which blobs a new version of a resident program will send to each of its nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshd.scheduler.jobs.coordinator.offers import options_of

@@ -1,7 +1,5 @@
 """Adaptive batching: the number of queued requests that one turn of a service takes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate
 

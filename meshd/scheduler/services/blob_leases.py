@@ -1,7 +1,5 @@
 """Leases that keep a service's state or new program stored while it is being transferred."""
 
-from __future__ import annotations
-
 from meshd.core import OwnerKind
 from meshd.network.context import NodeContext
 from protocols.types import SECOND, Cid, Instant

@@ -5,8 +5,6 @@ node that has started a service polls its guardians once it is none of them, to 
 successors and of a stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias

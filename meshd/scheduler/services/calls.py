@@ -3,8 +3,6 @@
 It checks who has sent each message, and passes calls to `server` and replies to `caller`.
 """
 
-from __future__ import annotations
-
 from meshd.core import (
     BlobLoaded,
     Effect,

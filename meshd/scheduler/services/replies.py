@@ -1,7 +1,5 @@
 """Puts the outcomes and the logs of services, with or without guardians, into replies."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import msgpack

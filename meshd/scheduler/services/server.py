@@ -5,8 +5,6 @@ like a leader, but from memory, and takes requests only locally. Each kind of se
 handlers by verb.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TypeAlias

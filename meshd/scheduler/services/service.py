@@ -1,7 +1,5 @@
 """The stored and the in-memory state of a service, on the node that drives its turns."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from itertools import islice, takewhile

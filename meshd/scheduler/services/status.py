@@ -1,7 +1,5 @@
 """Describes a service to its users, in the same way whether or not it has guardians."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypeAlias
 

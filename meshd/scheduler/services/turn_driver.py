@@ -10,8 +10,6 @@ will stay longest. Before the handover, the successor runs a copy of a turn as a
 After a failed turn, the rules in `trials` decide whether a request or the node is at fault.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from abc import ABC, abstractmethod
 from functools import partial

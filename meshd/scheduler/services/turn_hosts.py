@@ -1,7 +1,5 @@
 """Finds the nodes that can run the next turn of a service."""
 
-from __future__ import annotations
-
 from meshd.cluster.tolerances import PLACEMENT
 from meshd.network.context import NodeContext
 from meshd.routing.availability import Reachability

@@ -4,8 +4,6 @@
 on the node that started the service, and the package `guarded` replicates it instead.
 """
 
-from __future__ import annotations
-
 from itertools import zip_longest
 
 from msgspec import msgpack

@@ -4,8 +4,6 @@ A result's blobs stay until a user or the retention releases them. Its record st
 the origin recognises a repeated announcement by it.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 
 from msgspec.structs import replace

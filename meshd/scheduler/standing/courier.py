@@ -1,7 +1,5 @@
 """The timeouts that both sides of a standing job use for their messages."""
 
-from __future__ import annotations
-
 import protocols
 from meshd.base.waits import Backoff
 from meshd.cluster.cluster import Cluster

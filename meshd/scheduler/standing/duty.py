@@ -1,7 +1,5 @@
 """The state of a standing job on one of its members, in memory and in the store."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from dataclasses import dataclass, field
 from hashlib import blake2b

@@ -3,8 +3,6 @@
 A job without a tombstone is taken back, so a tombstone that is evicted or lost deletes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import msgpack

@@ -4,8 +4,6 @@ An origin's `collected_through` is a steady time, which means nothing on a new o
 member therefore leaves out a file only if its own tombstone agrees that the file was dealt with.
 """
 
-from __future__ import annotations
-
 from meshd.core.rows import RowKind, RowPolicy, packed
 from meshd.scheduler.standing.duty import Duty
 from protocols.files import PublishedFile

@@ -9,8 +9,6 @@ Only a removal makes members delete results. An origin that has lost its store, 
 takes back each job that a member reports and that it does not know to be removed.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 import protocols

@@ -1,7 +1,5 @@
 """The state of a standing job on its origin, in memory and in the store."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

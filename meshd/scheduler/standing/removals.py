@@ -1,7 +1,5 @@
 """Removes the published files that a standing job has processed, once no other job needs them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from meshd.core import Effect, FileRemoved, Persist

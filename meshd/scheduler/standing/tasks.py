@@ -6,8 +6,6 @@ ends, its outcome replaces the task's row and the job is forgotten. A result tha
 therefore costs a row and a blob, but no lease and no timer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import islice
 

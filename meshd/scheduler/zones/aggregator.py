@@ -1,7 +1,5 @@
 """An aggregator's table of tallies, which is soft state that each round of roll calls rebuilds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.base.waits import REAL_TIME, Pace

@@ -1,7 +1,5 @@
 """A node's cache of zone summaries, which it fills on demand by asking aggregators."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import groupby

@@ -10,8 +10,6 @@ Each of the three is a range of consecutive site numbers:
 Every number here decides where nodes send their reports, so all nodes of a mesh must agree on it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence

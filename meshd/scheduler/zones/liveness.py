@@ -1,7 +1,5 @@
 """The liveness bitmap, which nodes keep in step by anti-entropy, one district's page at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import numpy as np

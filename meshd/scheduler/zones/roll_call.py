@@ -6,8 +6,6 @@ reports it to the aggregators. A dead satellite merely splits a run in two, so t
 timeouts or elections. The aggregator's answer carries liveness pages back along the run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from random import Random

@@ -5,8 +5,6 @@ bitmap says who is alive. A site that they suggest becomes the host of a child j
 with a ping. The reply carries the node's presence, which makes it a candidate like any neighbour.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from functools import lru_cache

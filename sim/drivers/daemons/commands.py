@@ -1,7 +1,5 @@
 """The commands that a `DaemonMesh` sends to its groups of daemons, with their reply types."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol, TypeAlias, Union, get_args
 
 import msgspec

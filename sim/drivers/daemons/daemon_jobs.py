@@ -1,7 +1,5 @@
 """The simulated client that submits, cancels, retries and removes jobs under `full` and `real`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

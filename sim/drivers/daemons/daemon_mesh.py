@@ -3,8 +3,6 @@
 The daemons are divided into groups, one per process, and controlled through commands (commands.py).
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterable
 from copy import copy

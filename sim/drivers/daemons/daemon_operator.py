@@ -1,7 +1,5 @@
 """The simulated operator of the daemons of the `full` and `real` drivers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

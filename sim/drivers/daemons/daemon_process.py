@@ -4,8 +4,6 @@ The controller (real_time.py) starts it with `python -m`, and sends it commands 
 The process exits when its standard input is closed.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

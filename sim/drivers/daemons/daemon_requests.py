@@ -1,7 +1,5 @@
 """Takes the requests of simulated users to the daemons of the `full` and `real` drivers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

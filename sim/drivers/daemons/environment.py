@@ -5,8 +5,6 @@ The `full` driver uses `SimulatedEnvironment`, and each process of the `real` dr
 run's seed and the daemons' names.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Mapping

@@ -1,7 +1,5 @@
 """The pipe protocol between the `real` driver's controller and its daemon processes."""
 
-from __future__ import annotations
-
 from typing import Any, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """The options of the `real` driver, which can be imported without loading libp2p."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

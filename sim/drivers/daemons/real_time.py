@@ -6,8 +6,6 @@ roster and from gossip. They share one mission clock, which runs at a fixed mult
 and frames are delayed by their light time.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import tempfile

@@ -1,7 +1,5 @@
 """The worker port with which the daemons of an experiment run shards on real workers."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from meshd.core import RunShard

@@ -5,8 +5,6 @@ same as in `meshd up`. The clock, connections, keys and random numbers are simul
 (environment.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

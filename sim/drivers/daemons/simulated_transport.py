@@ -6,8 +6,6 @@ and no earlier than the light time allows. A lost segment is retransmitted and d
 breaks.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from ipaddress import IPv4Address

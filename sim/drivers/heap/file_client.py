@@ -1,7 +1,5 @@
 """The simulated user who publishes files and starts standing jobs under the `heap` driver."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import msgpack

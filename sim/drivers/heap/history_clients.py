@@ -4,8 +4,6 @@ They see what the daemon's API would show a program: the answers to its requests
 jobs that it watches, and its mailbox. They only look, so a run has the same trace without them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 The node checks each request. The client also notes what the invariants need to know about it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """The simulated operator who replaces, merges and retires keys under the `heap` driver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

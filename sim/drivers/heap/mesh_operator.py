@@ -1,7 +1,5 @@
 """The simulated operator who drains, renews and revokes nodes under the `heap` driver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

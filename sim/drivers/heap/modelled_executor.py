@@ -4,8 +4,6 @@ The daemon's `PoolDriver` and `ExecutorPool`, the client's `Dispatcher` and the 
 unchanged. The client's threads and the worker's process are modelled, and exchange lines of JSON.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from contextlib import suppress

@@ -4,8 +4,6 @@ They check no invariants and keep no trace. The `packets` mode uses `PacketWorld
 uses `PlannedWorld` if nothing in the scenario can fail, and `PathWorld` otherwise.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sized
 from functools import lru_cache

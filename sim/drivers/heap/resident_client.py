@@ -1,7 +1,5 @@
 """The simulated operator who starts, updates, reverts and stops modelled resident programs."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from msgspec import msgpack

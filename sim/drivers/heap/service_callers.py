@@ -1,7 +1,5 @@
 """The simulated clients of services, with their part of a run's history."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The simulated client that starts services and announces outages under the `heap` driver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

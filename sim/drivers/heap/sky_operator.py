@@ -1,7 +1,5 @@
 """The simulated operator who publishes versions of the sky under the `heap` driver."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace

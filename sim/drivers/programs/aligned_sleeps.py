@@ -5,8 +5,6 @@ would sleep for no time, and repeat at that instant for ever. All other sleeps s
 duration of 55.0 does not show where it came from, so the source of the program decides.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

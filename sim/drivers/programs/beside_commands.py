@@ -1,7 +1,5 @@
 """Runs the commands of `exec_resident` in the folders of simulated resident programs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -4,8 +4,6 @@ Only the socket, the clock and the threads of the client are replaced. At most o
 time, so the order of events depends on the seed alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """A pool of threads in which the blocking calls behind a simulated `AsyncMesh` run."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable
 from contextvars import Context, ContextVar, copy_context

@@ -4,8 +4,6 @@ Streams and model serving are trio tasks in the daemon. This loop lets the same 
 simulated nodes: the simulator owns the time, and steps trio until all its tasks are waiting.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Awaitable, Callable

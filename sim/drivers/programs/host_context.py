@@ -1,7 +1,5 @@
 """Builds the `DaemonContext` with which a daemon's code runs on a simulated host."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The driver through which a daemon's handlers and applications reach a simulated node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

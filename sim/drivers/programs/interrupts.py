@@ -1,7 +1,5 @@
 """Passes Ctrl-C, which only the main thread receives, to a user's program in another thread."""
 
-from __future__ import annotations
-
 import ctypes
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """`LocalPorts`, the addresses that the programs of one simulation have on this computer."""
 
-from __future__ import annotations
-
 import os
 import socket
 from dataclasses import dataclass

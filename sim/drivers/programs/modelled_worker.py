@@ -1,7 +1,5 @@
 """A model worker for simulated hosts, which waits for its computing time and runs no process."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Refuses the calls with which a program would signal, end or replace the simulation's process."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

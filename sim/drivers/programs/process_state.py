@@ -4,8 +4,6 @@ Only one program runs at a time, so a context switch around each step of its tas
 modules keep their real names, on which `pickle`, dataclasses and `importlib` rely.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

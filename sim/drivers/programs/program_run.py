@@ -1,7 +1,5 @@
 """`ProgramRun`, one start of a user's program beside a simulated node or a real daemon."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

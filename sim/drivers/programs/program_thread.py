@@ -1,7 +1,5 @@
 """`ProgramThread`, in which the programs of `Simulation.spawn` run beside real daemons."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, wait

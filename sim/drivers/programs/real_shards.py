@@ -4,8 +4,6 @@
 and temporary paths out of the results, so that a seed repeats its trace.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import threading

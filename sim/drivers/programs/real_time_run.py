@@ -1,7 +1,5 @@
 """`RealTimeRun`, a program beside a real daemon of the driver `real`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

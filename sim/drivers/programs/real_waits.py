@@ -1,7 +1,5 @@
 """Holds simulated time while programs wait for real things, and notices when that has no end."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

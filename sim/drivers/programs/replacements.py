@@ -1,7 +1,5 @@
 """Replaces functions of Python and its libraries for users' programs, and for nobody else."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Performs a simulated node's effects for the resident programs that clients have started."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import shutil

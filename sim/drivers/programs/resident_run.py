@@ -3,8 +3,6 @@
 It does in simulated time what `meshd.client.resident_main` does in a process of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

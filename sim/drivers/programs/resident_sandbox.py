@@ -5,8 +5,6 @@ what the program does through Python, but not what C libraries and subprocesses 
 mistakes, and protects nothing.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

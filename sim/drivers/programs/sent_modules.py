@@ -5,8 +5,6 @@ them. They can be reached through `sys.path`, through the finder of an editable 
 the test has imported them already. All three routes are closed while the program takes a step.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pkgutil

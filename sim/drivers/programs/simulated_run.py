@@ -1,7 +1,5 @@
 """`SimulatedRun`, a program in simulated time with its threads, subprocesses and sockets."""
 
-from __future__ import annotations
-
 import linecache
 import math
 import os

@@ -4,8 +4,6 @@ A worker thread that would block on such a socket gives up its turn instead, and
 in simulated time. A blocking call on any other socket stays real.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import math

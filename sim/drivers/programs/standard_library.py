@@ -3,8 +3,6 @@
 Each replacement looks at a context variable, so all other code sees what it saw before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

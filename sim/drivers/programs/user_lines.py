@@ -1,7 +1,5 @@
 """Finds the line at which a user's program computes or waits, for warnings and refusals."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

@@ -3,8 +3,6 @@
 trio and anyio have no hooks for these, so some of their private functions are replaced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

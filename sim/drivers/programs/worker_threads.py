@@ -1,7 +1,5 @@
 """The worker threads of a simulated program, which take turns with the loop like coroutines."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable
 from contextvars import Context, copy_context

@@ -1,7 +1,5 @@
 """Conversion of the arguments of a script's `do` to a checked action of the timeline."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from functools import cache

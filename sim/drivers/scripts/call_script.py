@@ -1,7 +1,5 @@
 """`CallScript`, which records the calls on a `Simulation` as an experiment that repeats them."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence

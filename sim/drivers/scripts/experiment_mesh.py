@@ -1,7 +1,5 @@
 """`ExperimentMesh`, through which a Python experiment controls a run under any driver."""
 
-from __future__ import annotations
-
 import math
 import reprlib
 from collections.abc import Iterable, Mapping, Sequence

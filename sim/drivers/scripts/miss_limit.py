@@ -1,7 +1,5 @@
 """Detects that a run has missed too many deadlines to reach a required share of jobs on time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from protocols.types import Instant

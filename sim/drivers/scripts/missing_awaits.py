@@ -5,8 +5,6 @@ the coroutine. `AwaitWatch` takes the place of that warning, so it needs no list
 methods and covers the script's own functions too.
 """
 
-from __future__ import annotations
-
 import gc
 import inspect
 import sys

@@ -4,8 +4,6 @@ The controller has a trio run in a thread of its own, so the caller may be in an
 none. One task performs both the calls and the timeline, which therefore never overlap.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import tempfile

@@ -1,7 +1,5 @@
 """`ScenarioRunner`, which takes a mesh through the timeline of a scenario under any driver."""
 
-from __future__ import annotations
-
 import inspect
 from bisect import insort
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Imports an experiment script with the modules beside it, and locates its errors in them."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import traceback

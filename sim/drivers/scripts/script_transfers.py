@@ -1,7 +1,5 @@
 """The transfers of a script: small ones travel as letters, and large ones as flows."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Awaitable, Callable
 from functools import partial

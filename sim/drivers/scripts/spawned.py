@@ -1,7 +1,5 @@
 """`Spawned`, the handle of the programs that one call of `Simulation.spawn` has started."""
 
-from __future__ import annotations
-
 import inspect
 import reprlib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Runs the coroutines of the `heap` driver from synchronous code, without an event loop."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 import types

@@ -1,7 +1,5 @@
 """A placement rule that spends a job's slack, and gives up some work, to spare the batteries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 RESERVE = 0.75

@@ -1,7 +1,5 @@
 """The form of an answer in the fleet report, and the functions that format its numbers."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Every input of the fleet report with its origin, and the TOML file that changes them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Answers "How crowded is it?" with densities, spacings and the cost of avoidance manoeuvres."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from functools import partial

@@ -1,7 +1,5 @@
 """Answers "Does it work without the ground?" by running the bundled scenario `no-ground`."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from protocols.types import MILLISECOND, MINUTE, Instant

@@ -1,7 +1,5 @@
 """Answers "Does it stay cool?" with the radiator model and throttling rule of the daemons."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 It also computes the rate of radiation upsets, and the runs that `verify` spends to catch them.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from functools import partial

@@ -6,8 +6,6 @@ arXiv 2306.06657), scaled by area. The Earth is a sphere, as in the first paper,
 times are local apparent solar time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from functools import partial

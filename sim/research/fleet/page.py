@@ -1,7 +1,5 @@
 """Writes the fleet report as one HTML page, with its styles and figures inline."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from html import escape

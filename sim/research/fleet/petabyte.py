@@ -1,7 +1,5 @@
 """Answers "How long does a petabyte take?" with the planner of `meshsim transfer`."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any
 

@@ -5,8 +5,6 @@ steady state of the daemons' admission control (`meshd.scheduler.power.solar_sup
 closed form.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Lists the questions of the fleet report, and collects their answers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple

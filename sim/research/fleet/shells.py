@@ -5,8 +5,6 @@ elevation over the orbital plane. A year therefore costs one formula for each pl
 many satellites the plane has. The shadow is a cylinder, as in the daemons' default power model.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from functools import cached_property

@@ -5,8 +5,6 @@ min-cut theorem, the most that can arrive by time `t` is then the minimum over `
 source can send until `s`, plus what the target can receive from `s` to `t`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ leaves out CPU time and retransmissions. Daemons request data end to end, so the
 progress unless a whole path is up.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

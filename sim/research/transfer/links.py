@@ -1,7 +1,5 @@
 """The links that a transfer may use, behind one interface for contact plans and lattices."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Sequence
 from itertools import pairwise

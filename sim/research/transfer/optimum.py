@@ -5,8 +5,6 @@ satellite passes data to its own next copy by storing it. Each end may use `path
 average over an interval.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Plans a transfer within a budget of work, and compares it with the optimum and with daemons."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Describes a planned transfer in words, as a table of its legs and as a figure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

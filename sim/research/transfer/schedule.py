@@ -12,8 +12,6 @@ gets stranded, and the schedule meets the bound of `EndCapacity` unless the netw
 is the bottleneck.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict, deque
 from collections.abc import Sequence

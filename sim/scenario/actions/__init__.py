@@ -4,8 +4,6 @@ Each action is one struct. Its fields are the TOML keys of a `[[timeline]]` entr
 selects the struct. They are defined by subject in workload.py, operations.py and faults.py.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias, get_args
 
 from meshd.base.mesh_tables import MemorySize as MemorySize

@@ -1,7 +1,5 @@
 """The base classes of timeline actions, and the types of their keys."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

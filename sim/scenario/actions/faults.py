@@ -1,7 +1,5 @@
 """The timeline actions that inject faults, end them, and check that the mesh has recovered."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

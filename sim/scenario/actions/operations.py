@@ -1,7 +1,5 @@
 """The timeline actions of operators, who publish the sky, and start, certify and drain nodes."""
 
-from __future__ import annotations
-
 import msgspec
 
 from sim.scenario.actions.base import (

@@ -1,7 +1,5 @@
 """The timeline actions that start, update, revert and stop modelled resident programs."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """The timeline actions that ask, show, update and stop a service."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """The timeline actions of users: packets, letters, jobs, files, streams and served models."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -5,8 +5,6 @@ within a window cannot use more slot-seconds than the fleet has in it. The bound
 power, which can only make more jobs late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Writes the scenario of the chosen fleet, so that it runs from the folder of the search."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

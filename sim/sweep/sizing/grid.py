@@ -1,7 +1,5 @@
 """Turns the arguments of `meshsim size` into an ordered grid of candidate fleets."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

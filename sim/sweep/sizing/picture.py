@@ -1,7 +1,5 @@
 """Draws each candidate of a search as a bar of its jobs: those on time, and the late by cause."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ cannot change its answer: a bound rules out fleets, a run stops once it has miss
 deadlines, and a fleet runs at its other start times only if it has passed at the first.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from itertools import islice

@@ -1,7 +1,5 @@
 """The result of a search for the smallest fleet, as `meshsim size --json` prints it."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Real daemons along half of a ring in a lattice, whose last is six hops from the first."""
 
-from __future__ import annotations
-
 import os
 
 import numpy as np

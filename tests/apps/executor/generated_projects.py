@@ -3,8 +3,6 @@
 `python -m tests.apps.executor.generated_projects SEED` prints the files.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from random import Random

@@ -3,8 +3,6 @@
 `python -m tests.apps.executor.generated_scripts SEED` prints a script.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import re

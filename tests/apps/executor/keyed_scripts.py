@@ -3,8 +3,6 @@
 Standard input has a JSON list of sources. Each runs as `study.py`, and defines `work` and `ITEMS`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

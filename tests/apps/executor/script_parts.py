@@ -5,8 +5,6 @@ earlier part, and `@DECORATOR` some random decorators. A part may define `f_N`, 
 integer whose result does not depend on earlier calls.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

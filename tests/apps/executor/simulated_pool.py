@@ -5,8 +5,6 @@ of a batch or after each call of a careful one, and hand back waiting calls when
 Messages to and from a worker are delayed but stay in order, as on a stream.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections import Counter, deque

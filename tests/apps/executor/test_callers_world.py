@@ -1,7 +1,5 @@
 """A function sees its caller's variables, environment and files, or fails with the remedy."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests of Dask's shuffles on real workers, which cannot reach the caller's temporary folder."""
 
-from __future__ import annotations
-
 import enum
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Tests of batching and retries, in a simulation with seeded faults and planted bugs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from typing import Any

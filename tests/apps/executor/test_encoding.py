@@ -1,7 +1,5 @@
 """Tests of an executor's frames, pickles and options, which need no daemon."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import pickle

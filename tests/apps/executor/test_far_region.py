@@ -1,7 +1,5 @@
 """An executor whose region is beyond the reach of gossip, on real daemons in a lattice."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

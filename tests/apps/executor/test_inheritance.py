@@ -1,7 +1,5 @@
 """Tests of what a forked worker inherits from a script or shares with it, on a real daemon."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import json

@@ -1,7 +1,5 @@
 """Equal functions and items give equal shard keys in any process, and different ones never do."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

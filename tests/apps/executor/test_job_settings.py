@@ -1,7 +1,5 @@
 """A job with a function carries the settings that its script has changed, and keys on them."""
 
-from __future__ import annotations
-
 import decimal
 import importlib
 import io

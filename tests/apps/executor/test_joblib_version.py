@@ -1,7 +1,5 @@
 """The joblib backend uses private parts of joblib, so it refuses versions that it does not know."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 
 import joblib

@@ -7,8 +7,6 @@ from those that read its private attributes or share a `multiprocessing` object,
 expect a failure in unpickling to break the pool.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests of stopping, logging, futures as arguments and an executor's lifetime, on a real daemon."""
 
-from __future__ import annotations
-
 import logging
 import operator
 import os

@@ -1,7 +1,5 @@
 """Tests that the spans and chunks of `map` give the built-in `map`'s results, on a real daemon."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

@@ -1,7 +1,5 @@
 """Tests that the caller's own packages behave on a worker as they do in the caller."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """An executor's pool on real daemons: its program's pins, idle workers and outages."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of `Mesh.executor()` on three real daemons, each with one slot."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import os

@@ -1,7 +1,5 @@
 """Executors in the simulator, where the daemon's pool runs with the client's dispatcher."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The files that a client gives to a job, for each state of the nodes that hold them."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

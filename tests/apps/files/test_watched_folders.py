@@ -1,7 +1,5 @@
 """Watched folders and full disks, on a daemon in the test's process."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

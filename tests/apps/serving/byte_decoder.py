@@ -3,8 +3,6 @@
 The templates are written for these tests, and follow the call syntax of the families they name.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

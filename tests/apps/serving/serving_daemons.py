@@ -1,7 +1,5 @@
 """Starts real daemons that serve a model, and calls them from a test."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from collections.abc import AsyncIterator, Callable

@@ -3,8 +3,6 @@
 sentence-transformers and torch are installed into `build/sentence-transformers` on first use.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 transformers and torch are installed into `build/transformers` on first use.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Replica assignments follow the satellite passes, and clients switch on their own clocks."""
 
-from __future__ import annotations
-
 from meshd.apps.serving.logic.assignments import MARGIN_NS, ReplicaAssigner
 from meshd.apps.serving.logic.choice import (
     UNANSWERED_MAX,

@@ -1,7 +1,5 @@
 """A controller adds replicas under load, replaces failed ones, and notifies its clients."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from meshd.apps.serving.logic.controller import CLIENTS_MAX, MISSED_MAX, ModelController

@@ -1,7 +1,5 @@
 """Model stages match a NumPy reference, and a standby continues with bit-identical results."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

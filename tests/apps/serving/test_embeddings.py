@@ -2,8 +2,6 @@
 client. `test_against_sentence_transformers.py` compares them with the library itself.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ The satellites form one ring over the equator. The place is six hops or more fro
 in a lattice is beyond the neighbourhood that the origin knows by gossip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import groupby, pairwise

@@ -4,8 +4,6 @@ That release refused only `tools`, `functions`, `logprobs`, `n` above 1, a `resp
 than text, and content other than text. It read only the role and the content of a message.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Served models obey the placement constraints of jobs, on real daemons and in the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

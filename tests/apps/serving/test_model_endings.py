@@ -1,7 +1,5 @@
 """Real daemons end a model that has lost its name or whose origin is revoked, and say why."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """A model's folder is read completely, or refused with a message that names what is wrong."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import shutil

@@ -3,8 +3,6 @@
 The simulator's invariants check that each request gets one answer, from a version of its model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import combinations
 from typing import Any

@@ -1,7 +1,5 @@
 """Members of a model's group agree on its versions, whichever of their terms wins."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import msgspec

@@ -1,7 +1,5 @@
 """Check the claims of the moving-clients benchmark with only a few simulated clients."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """OpenAI's package uses choices, completions, tools, schemas and the queue on real daemons."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

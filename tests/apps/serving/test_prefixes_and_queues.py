@@ -1,7 +1,5 @@
 """Cached prefixes never change an answer, and waiting responses are admitted in order."""
 
-from __future__ import annotations
-
 import struct
 from random import Random
 

@@ -1,7 +1,5 @@
 """Within a radius, a model is served by a low satellite to which its place has a direct link."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim import Simulation

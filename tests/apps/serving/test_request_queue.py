@@ -1,7 +1,5 @@
 """A replica lets a short query overtake bulk requests, and lets no request starve."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

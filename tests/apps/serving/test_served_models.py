@@ -1,7 +1,5 @@
 """End-to-end tests of model serving with real daemons, the Python client and OpenAI's client."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """A served model tells a late pass or a thin link from a failed node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Frames are answered once and in order, and tokens are generated once, despite replica faults."""
 
-from __future__ import annotations
-
 import struct
 from random import Random
 

@@ -1,7 +1,5 @@
 """A node with a sick disk gets no new replica of a model, but keeps one that it has loaded."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim import Simulation

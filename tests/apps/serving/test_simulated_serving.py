@@ -1,7 +1,5 @@
 """Streams and served models in the simulator, where they run the daemon's own code."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import combinations
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A modelled language model pays for its prompt, its hidden states and its KV cache."""
 
-from __future__ import annotations
-
 from math import inf, isnan
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The table of ended models, and the order of model ids."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.apps.serving.logic import tombstones

@@ -1,7 +1,5 @@
 """Whatever a model samples under the masks parses into valid calls or JSON, as jsonschema finds."""
 
-from __future__ import annotations
-
 import json
 import zlib
 from random import Random

@@ -1,7 +1,5 @@
 """A replica of an ONNX model runs once before it is ready, and no working model is refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

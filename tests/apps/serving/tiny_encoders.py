@@ -1,7 +1,5 @@
 """A tiny embedding model whose token embeddings are rows of a table, and a way to run it."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

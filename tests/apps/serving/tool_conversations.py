@@ -1,7 +1,5 @@
 """Sample tools, chat messages and a conversation with a byte vocabulary."""
 
-from __future__ import annotations
-
 import json
 from functools import cache
 from typing import Any

@@ -3,8 +3,6 @@
 Usage: `python transformers_oracle.py QUESTIONS ANSWERS`, which are both JSON files.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

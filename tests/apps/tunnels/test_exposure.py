@@ -1,7 +1,5 @@
 """Tests of the syntax of exposed targets and forwards, and of the addresses that a rule allows."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import astuple, replace
 

@@ -1,7 +1,5 @@
 """`meshd tunnel expose --remove` takes away exactly what it names."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tunnels end as TCP connections do, share a daemon fairly, and outlive a restart when asked."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Programs connect through tunnels between real daemons, and reach only what was exposed."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from contextlib import aclosing, asynccontextmanager

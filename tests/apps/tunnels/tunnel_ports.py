@@ -1,7 +1,5 @@
 """Reads the local port of a tunnel from the rows that its request streams."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 from meshd.apps.tunnels.schema import TunnelReport

@@ -4,8 +4,6 @@
 measures the meshd of another checkout. Each group runs in a process and a folder of its own.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Measures some groups of features, or those of another checkout."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

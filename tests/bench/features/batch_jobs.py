@@ -1,7 +1,5 @@
 """Measures jobs: their shards, files, logs and images, and a long history of them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Describes the uses of features and their floors, and holds what they have cost."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Measures the work that lasts: standing jobs, services, resident programs and projects."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from pathlib import Path

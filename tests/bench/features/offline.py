@@ -3,8 +3,6 @@
 No plain tool does this work, so it has no floor. `make bench ARGS='sky routes'` has baselines.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.bench.features.costs import Use

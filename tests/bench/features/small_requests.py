@@ -1,7 +1,5 @@
 """Measures short commands, short requests and letters."""
 
-from __future__ import annotations
-
 from tests.bench.features.costs import client, command, http
 from tests.bench.features.trial import Trial, request, requests, shell
 

@@ -1,7 +1,5 @@
 """Measures published files, backups and large blobs."""
 
-from __future__ import annotations
-
 from tests.bench.features.costs import COPY, Floor, client, command, http
 from tests.bench.features.trial import (
     LISTING,

@@ -1,7 +1,5 @@
 """Measures the features that stream: tunnels, served models and the executor."""
 
-from __future__ import annotations
-
 import multiprocessing
 import socket
 import threading

@@ -4,8 +4,6 @@ As a script, this file takes a module and a group, and prints the results and fa
 uses only what the manual offers, so that it can measure other releases.
 """
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Measures the waits that users feel and that no other subject covers."""
 
-from __future__ import annotations
-
 from rich.console import Console
 from rich.table import Table
 

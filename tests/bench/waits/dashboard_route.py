@@ -1,7 +1,5 @@
 """Measures how long the dashboard of the million satellites takes to draw its route."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

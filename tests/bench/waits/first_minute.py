@@ -5,8 +5,6 @@ installer writes while it waits for packages. Of `make setup`, only the part aft
 of the packages is measured, because the rest depends on the package index.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

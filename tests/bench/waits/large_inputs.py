@@ -3,8 +3,6 @@
 A satellite submits the job, and two others fetch copies of the inputs as its guardians.
 """
 
-from __future__ import annotations
-
 import resource
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Small simulated meshes with certificates, and ways to deliver new ones in them."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import protocols

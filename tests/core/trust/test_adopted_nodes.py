@@ -1,7 +1,5 @@
 """Simulated nodes of a mesh that was open are adopted, and are upgraded and rolled back."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """Tests that no statement undoes the revocation of a certificate in a simulated mesh."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import RecordsLoaded

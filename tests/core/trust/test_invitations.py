@@ -1,7 +1,5 @@
 """Tests of join tokens, of the operator's decision, and of the daemon that relays requests."""
 
-from __future__ import annotations
-
 import json
 from contextlib import aclosing
 

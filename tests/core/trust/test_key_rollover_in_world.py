@@ -1,7 +1,5 @@
 """Replacing, merging and retiring the keys of operators in a simulated mesh."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Who may join or retire the keys of an operator, and what the keys count for afterwards."""
 
-from __future__ import annotations
-
 from itertools import pairwise, permutations
 
 import msgspec

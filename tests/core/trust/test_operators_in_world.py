@@ -1,7 +1,5 @@
 """Tests of operators in a simulated mesh: revocations and orbit updates must reach every node."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import BootstrapAddressChanged, ElementsReceived, Publish, RecordsLoaded

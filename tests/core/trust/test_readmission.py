@@ -1,7 +1,5 @@
 """Delivery of new certificates under the simulator: readmission, new roles, and their guards."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import permutations
 

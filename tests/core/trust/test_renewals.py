@@ -1,7 +1,5 @@
 """Renewal of certificates under the simulator: across gaps, restarts and revocations."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests that the revocation of a token reaches every node of a simulated mesh, and stays."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import RecordsLoaded

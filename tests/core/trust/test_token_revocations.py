@@ -1,7 +1,5 @@
 """Tests of who may revoke a token, and of how long a node remembers that under a wrong clock."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

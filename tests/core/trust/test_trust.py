@@ -1,7 +1,5 @@
 """Tests of certificate and statement checks, including the error code of each rejection."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

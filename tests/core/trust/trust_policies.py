@@ -1,7 +1,5 @@
 """Trust policies for tests, for both open meshes and meshes with trusted operators."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from meshd.core.trust.certificates import seal

@@ -3,8 +3,6 @@
 A new route or client request needs a row here. The security reference shows this table.
 """
 
-from __future__ import annotations
-
 CALLERS = {
     "none": "No token.",
     "read": "A token of `meshd operator admit read`.",

@@ -1,7 +1,5 @@
 """A real daemon that trusts two operators, with its control API as callers with tokens reach it."""
 
-from __future__ import annotations
-
 from contextlib import asynccontextmanager
 
 import httpx

@@ -1,7 +1,5 @@
 """Every route and every client request answers each kind of caller as `access_table.py` says."""
 
-from __future__ import annotations
-
 import re
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """A user's job stays theirs, and usable, after other users' jobs have pushed it out of memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.jobs import archive

@@ -1,7 +1,5 @@
 """Every bound of a token applies to every stage, and to every way of starting work."""
 
-from __future__ import annotations
-
 import biscuit_auth
 import msgspec
 import pytest

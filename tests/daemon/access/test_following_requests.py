@@ -1,7 +1,5 @@
 """The requests about a job that follows another, and their guards."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 

@@ -1,7 +1,5 @@
 """A token reaches only its user's services with guardians, whichever daemon has started them."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.daemon.api.schema.services import StartServiceRequest, StopServiceRequest

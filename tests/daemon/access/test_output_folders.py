@@ -1,7 +1,5 @@
 """The names under which users may publish, and the room that a second name takes."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.apps.files.publisher import publish

@@ -1,7 +1,5 @@
 """A resident program can use its own jobs, ports, letters, files and services, and no others."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import asynccontextmanager, closing

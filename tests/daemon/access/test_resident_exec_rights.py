@@ -1,7 +1,5 @@
 """Only the permission `manage` runs a command beside a resident program, by whichever way."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A user sees, ends and replaces only their own work, and only while their token counts."""
 
-from __future__ import annotations
-
 import httpx
 import msgspec
 import pytest

@@ -1,7 +1,5 @@
 """Sample operators and a client, and a check of a capability token against a request."""
 
-from __future__ import annotations
-
 from meshd.daemon.api.auth import AccessRequest, Capability
 from meshd.host.adapters.identity import Identity
 from protocols.errors import MeshError

@@ -1,7 +1,5 @@
 """A control socket that is served by fake API handlers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A capability allows only what its operator granted, and attenuation can only restrict it."""
 
-from __future__ import annotations
-
 import itertools
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests of the control socket: its file, its error responses and its handling of bad requests."""
 
-from __future__ import annotations
-
 import json
 import re
 import stat

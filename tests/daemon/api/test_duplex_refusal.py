@@ -1,7 +1,5 @@
 """A full-duplex request that is refused gets its error, although its body has not ended."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path

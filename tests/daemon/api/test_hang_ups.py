@@ -1,7 +1,5 @@
 """A daemon's servers begin no change for a client that has hung up, but allow a half-close."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import AsyncIterator

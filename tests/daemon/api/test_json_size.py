@@ -1,7 +1,5 @@
 """Tests the limit on the number of values in a request's JSON."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A client reuses its connections, but shares none between requests and never resends a change."""
 
-from __future__ import annotations
-
 import pickle
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A capability that is limited to regions allows only jobs that are confined to one of them."""
 
-from __future__ import annotations
-
 import biscuit_auth
 import msgspec
 import pytest

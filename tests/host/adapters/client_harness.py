@@ -1,7 +1,5 @@
 """A fake backend for libp2p clients, and in-memory streams on which to call it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from typing import Any

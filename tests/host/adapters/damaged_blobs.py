@@ -1,7 +1,5 @@
 """Damages the file of a stored blob, as a faulty disk would."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Helpers for the link tests, which run real libp2p hosts on loopback and collect their events."""
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Builds the two ends of a Noise connection over a socket pair, without libp2p's negotiation."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

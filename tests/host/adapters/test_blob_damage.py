@@ -1,7 +1,5 @@
 """Checks that both blob stores find damage, keep to their limit, and survive passing errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Checks that stored blobs are complete and verified, and that the store stays within its limit."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from pathlib import Path

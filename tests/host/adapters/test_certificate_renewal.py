@@ -1,7 +1,5 @@
 """Tests of renewals in the operator's folder and in a node's certificate file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks that client requests are answered or refused with a code, within their limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

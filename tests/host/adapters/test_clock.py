@@ -1,7 +1,5 @@
 """Checks that the mission clock follows UTC or a shared epoch, and never runs backwards."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Tests the size of a daemon's memory, from cgroup files as Linux writes them, or as set."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that two copies of an operator's folder sign and revoke without harming each other."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

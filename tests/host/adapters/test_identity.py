@@ -1,7 +1,5 @@
 """Checks node ids, key files, signatures and the parsing of addresses."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks how links between real libp2p hosts on loopback open, carry frames and close."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Checks that a host serves clients alongside its links, and limits their use of resources."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

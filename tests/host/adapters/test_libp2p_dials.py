@@ -2,8 +2,6 @@
 on request.
 """
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 from typing import Any

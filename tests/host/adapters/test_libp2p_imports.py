@@ -1,7 +1,5 @@
 """Checks that importing py-libp2p skips the dependencies that a daemon never uses."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

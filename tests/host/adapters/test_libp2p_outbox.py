@@ -1,7 +1,5 @@
 """Checks that a link's outbox sends whole frames by priority, in writes of limited size."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Checks that no host is built if py-libp2p has lost something that meshd patches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Other libp2p implementations, such as kubo, can identify a node and ping it for long."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from libp2p.host import ping

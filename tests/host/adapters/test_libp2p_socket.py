@@ -1,7 +1,5 @@
 """Checks Noise messages over a real socket pair, after a real handshake."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks that connections from unknown peers are limited and cannot disturb a host's links."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Checks `LinkStream` against a fake byte stream on a simulated clock, without libp2p."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

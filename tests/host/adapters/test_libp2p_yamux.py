@@ -1,7 +1,5 @@
 """Checks a yamux session against a peer whose frames the test writes, and against py-libp2p's."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from random import Random

@@ -1,7 +1,5 @@
 """Checks that a daemon's log has one line per event and is rotated at its size limit."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A user's file is written as `cp` would write it, but never left half written."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Checks that two nodes derive a MAC key that no third node shares, without exchanging messages."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 

@@ -1,7 +1,5 @@
 """Tests of the cipher of real daemons. The protocol page's vector fixes its exact construction."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

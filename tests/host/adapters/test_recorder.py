@@ -2,8 +2,6 @@
 contained.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

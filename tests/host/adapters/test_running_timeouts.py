@@ -1,7 +1,5 @@
 """The timeout that leaves out pauses of its process."""
 
-from __future__ import annotations
-
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked

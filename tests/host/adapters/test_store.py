@@ -1,7 +1,5 @@
 """Checks that acknowledged rows survive a kill, and that failed commits are reported."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

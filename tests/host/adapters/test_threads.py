@@ -1,7 +1,5 @@
 """Tests that blocking calls are made even while the kernel refuses threads."""
 
-from __future__ import annotations
-
 import threading
 
 import trio

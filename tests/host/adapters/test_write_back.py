@@ -1,7 +1,5 @@
 """Checks that a download is synced while it arrives, and that no failed sync goes unnoticed."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -1,7 +1,5 @@
 """The fixture that the tests of backups and restores share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The manual's table of the files in a home."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Run `python -m tests.host.backup.store_flips FLIPS [SEED]` for more flips than CI has time for.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import sys

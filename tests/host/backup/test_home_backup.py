@@ -1,7 +1,5 @@
 """Tests backups and restores of a home on a real disk, without a daemon."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Tests that a restore keeps the revocations of the home, or says why it cannot."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

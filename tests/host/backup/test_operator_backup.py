@@ -1,7 +1,5 @@
 """A backup brings back the node's personal operator, and a restore never replaces a key."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A backup can include the folders of resident programs, whatever those keep there."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

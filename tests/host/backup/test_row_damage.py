@@ -1,7 +1,5 @@
 """Tests that backups notice damaged rows, and that an operator can give such rows up."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

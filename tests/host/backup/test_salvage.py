@@ -1,7 +1,5 @@
 """A daemon serves exactly what it had stored, or reports what it has lost, whichever bit flips."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from contextlib import closing

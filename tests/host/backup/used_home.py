@@ -1,7 +1,5 @@
 """A home on a real disk without a daemon, for the tests of backups and restores."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

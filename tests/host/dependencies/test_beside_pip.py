@@ -1,7 +1,5 @@
 """A wheel's programs behave on a node as they do after `pip install`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import zipfile

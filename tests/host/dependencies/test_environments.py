@@ -1,7 +1,5 @@
 """Tests of resolving requirements with uv, and of a node's interpreters and environment cache."""
 
-from __future__ import annotations
-
 import os
 import sys
 import zipfile

@@ -1,7 +1,5 @@
 """Tests of requirements, `meshd run` and function jobs, on a worker that has no network."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """A package comes from where its project says, although the default index has a newer one."""
 
-from __future__ import annotations
-
 import base64
 import os
 import shutil

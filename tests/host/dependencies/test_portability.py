@@ -1,7 +1,5 @@
 """Which wheels fit every Python of a daemon, and which nodes may then run a job."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of script headers, platforms and index settings, which need no process."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Builds the wheels that the tests of dependencies use, so that they need no package index."""
 
-from __future__ import annotations
-
 import zipfile
 from collections.abc import Collection, Mapping
 from importlib.metadata import distribution

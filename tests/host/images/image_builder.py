@@ -1,7 +1,5 @@
 """Builds container images for tests: layers, OCI layouts, and the archives of `docker save`."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

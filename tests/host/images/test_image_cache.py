@@ -1,7 +1,5 @@
 """An image is made from a cached one that has the same lower layers."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A node runs the first entry of an image's index that its processor matches."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from itertools import permutations

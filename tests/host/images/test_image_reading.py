@@ -1,7 +1,5 @@
 """Layouts, saved archives and registry references give an image's files byte for byte."""
 
-from __future__ import annotations
-
 import gc
 import gzip
 import json

@@ -1,7 +1,5 @@
 """Layers unpack to the tree that umoci makes, and hostile ones stay inside their folder."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import stat

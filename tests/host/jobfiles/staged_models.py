@@ -1,7 +1,5 @@
 """Runs an ONNX model whole and in stages, and compares the outputs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from tempfile import TemporaryDirectory

@@ -1,7 +1,5 @@
 """Tests the keys `user`, `entrypoint`, `shm_mb` and `network`, from options to a shard's offer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

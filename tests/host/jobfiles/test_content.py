@@ -1,7 +1,5 @@
 """Tests that splitting an input lazily on disk gives the same bytes as splitting it in memory."""
 
-from __future__ import annotations
-
 import io
 from itertools import pairwise
 from pathlib import Path

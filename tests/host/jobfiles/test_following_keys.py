@@ -1,7 +1,5 @@
 """The key `outputs_of` in a job file."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.host.jobfiles.build import build

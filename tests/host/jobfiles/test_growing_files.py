@@ -1,7 +1,5 @@
 """A file that grows while it is read is refused, so that no part passes for the whole."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.client.upload import unchanged_chunks

@@ -1,7 +1,5 @@
 """Tests that valid job files become shards, and that all errors are reported with their lines."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from itertools import pairwise

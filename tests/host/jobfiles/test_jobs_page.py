@@ -1,7 +1,5 @@
 """Tests that the job guide's examples are valid job files and that the reference has every key."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that a job's folder is listed once, and that no file is cut to an outdated size."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A job file, a command, the API and the simulator refuse the same jobs, each at its own key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

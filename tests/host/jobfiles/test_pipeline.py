@@ -1,7 +1,5 @@
 """Tests that a model split into stages gives the same outputs as the whole model."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from pathlib import Path
 

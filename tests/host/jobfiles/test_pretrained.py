@@ -1,7 +1,5 @@
 """Tests of `--split` on a pretrained transformer from a model hub."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The keys `published` and `published_on` of a job."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

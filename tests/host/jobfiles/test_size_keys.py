@@ -1,7 +1,5 @@
 """Tests the keys for a shard's size, long runs, published outputs and backup copies."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

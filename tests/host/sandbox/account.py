@@ -4,8 +4,6 @@ If the tests run as root, the account can be an unprivileged one. It may then be
 tests' Python, so it gets copies. Nothing outside the account's folder is changed.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -1,7 +1,5 @@
 """Fixtures that provide accounts, each with its own installation of meshd, and sandboxed pools."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Runs programs in the workers of a pool, which the fixture `start` provides."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Awaitable, Callable
 

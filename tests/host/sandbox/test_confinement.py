@@ -1,7 +1,5 @@
 """The confinement of workers for ONNX and WebAssembly, and folders that are exposed to one run."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Callable

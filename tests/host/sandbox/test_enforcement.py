@@ -1,7 +1,5 @@
 """The default level, what is in force on lesser kernels, and the daemon's side of the sandbox."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import socket

@@ -4,8 +4,6 @@ Every file and server that a job tries to reach was made by these tests. The lev
 control: it shows that each attempt would succeed without the sandbox.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -3,8 +3,6 @@
 Every file and server that a command tries to reach was made by these tests.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import tempfile

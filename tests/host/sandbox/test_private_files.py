@@ -1,7 +1,5 @@
 """Files in the system's folders that not every user may read. The test makes that folder."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The PID namespace of commands, in real workers."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The level `off` is the control: it shows that each attempt works on this machine.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

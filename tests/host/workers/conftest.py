@@ -1,7 +1,5 @@
 """Fixtures that provide a pool with one real worker process, and an executor that uses it."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A test harness that runs commands in container images, in real workers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from worker_harness import WorkerHarness

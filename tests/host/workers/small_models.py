@@ -1,7 +1,5 @@
 """Builds small ONNX models, and their inputs as `.npy` files."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

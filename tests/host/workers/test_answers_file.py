@@ -1,7 +1,5 @@
 """A turn of a service returns its answers and the end of its standard error."""
 
-from __future__ import annotations
-
 import pytest
 from wasm_programs import OPEN, READ, WASI, WRITE, open_call, output_of, program, run
 

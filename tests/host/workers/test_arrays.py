@@ -1,7 +1,5 @@
 """Tests that array files are read without unpickling and are written deterministically."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 from pathlib import Path

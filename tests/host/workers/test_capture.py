@@ -1,7 +1,5 @@
 """Tests that a command loses no output by opening its stdout or stderr by name."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import ExitStack
 from pathlib import Path

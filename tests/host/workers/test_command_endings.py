@@ -1,7 +1,5 @@
 """Tests a command's stop signal, the end of its output, and its share of the network."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

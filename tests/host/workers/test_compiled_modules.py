@@ -1,7 +1,5 @@
 """Tests that a node compiles a WebAssembly module once, outside the limits of its shards."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Commands that run in container images, in real workers."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests that a job's copies of its files are its own, with and without reflinks."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import shutil

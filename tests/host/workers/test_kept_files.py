@@ -1,7 +1,5 @@
 """Tests that the shards of a job share its unpacked files, but never one another's changes."""
 
-from __future__ import annotations
-
 import io
 import sys
 from dataclasses import replace

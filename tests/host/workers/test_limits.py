@@ -1,7 +1,5 @@
 """Tests that a program may use what its limits allow, and fails by name when it uses more."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that any text, written in any pieces, reaches the reader of a log in whole lines."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Tests the memory guard on real workers, with limits that are imitated."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that the small outputs of a shard are stored in batches, and that none is lost or leaks."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests of the unpacking of the files that earlier stages pass to a shard."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Tests that messages between the pool and a worker arrive intact, however they are split."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests limits with real workers: each run must end in exactly one correct `ShardFinished`."""
 
-from __future__ import annotations
-
 import io
 import os
 import resource

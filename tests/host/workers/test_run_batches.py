@@ -1,7 +1,5 @@
 """Tests that a shard ends alike whether it runs alone or in a batch."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

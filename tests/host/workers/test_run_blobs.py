@@ -1,7 +1,5 @@
 """Checks that no run reads a damaged blob, and that a loaded program is not verified again."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

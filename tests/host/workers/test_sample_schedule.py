@@ -1,7 +1,5 @@
 """Tests that a sleeping command is seldom sampled, and that no check misses what it has done."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

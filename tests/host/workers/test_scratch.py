@@ -1,7 +1,5 @@
 """Tests that a killed process's scratch folder is removed later, and that no other folder is."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that no meshd process loads a dependency with its telemetry turned on."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A program marks its result as urgent by creating `out/.urgent`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

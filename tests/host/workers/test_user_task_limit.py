@@ -1,7 +1,5 @@
 """Tests that a run does not count if its user was seen near RLIMIT_NPROC."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import nullcontext

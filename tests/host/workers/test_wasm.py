@@ -1,7 +1,5 @@
 """Tests the inputs, results and limits of WebAssembly modules that run in real workers."""
 
-from __future__ import annotations
-
 import psutil
 import pytest
 import trio

@@ -1,7 +1,5 @@
 """Tests a worker process without the pool: its imports, its messages and how it exits."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

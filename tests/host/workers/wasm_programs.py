@@ -1,7 +1,5 @@
 """Builds small WebAssembly programs, and runs them in real workers."""
 
-from __future__ import annotations
-
 from wasmtime import wat2wasm
 from worker_harness import WorkerHarness
 

@@ -1,7 +1,5 @@
 """A test harness that runs shards in real worker processes, with a real blob store."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import replace
 from pathlib import Path

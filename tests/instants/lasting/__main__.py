@@ -6,8 +6,6 @@ This is metamorphic testing of liveness. The work must end as it does without th
 as soon as it does if the victim is dead. A cell is named FEATURE:MESH:FAULT:VICTIM:ONSET:DURATION.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

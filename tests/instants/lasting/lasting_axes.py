@@ -3,8 +3,6 @@
 Every mesh has the nodes a to d. Users work at a, programs mostly run on b and c, and d relays.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Planted bugs that only a lasting fault shows, which is why they are not among `tests/mutants`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

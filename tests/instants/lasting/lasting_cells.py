@@ -1,7 +1,5 @@
 """The cells of the comparison, and the choice of those that run by default."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The two rules of the comparison, and the exceptions that the manual makes to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

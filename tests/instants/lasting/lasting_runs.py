@@ -1,7 +1,5 @@
 """The run of one cell, which lasts until its user sees the work end."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the comparison under lasting faults. `make lasting` runs all of its chosen cells."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

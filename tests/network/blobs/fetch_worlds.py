@@ -1,7 +1,5 @@
 """Simulated meshes with given contacts, in which a station fetches blobs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

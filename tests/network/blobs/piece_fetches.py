@@ -1,7 +1,5 @@
 """A sample blob of several pieces, and functions that step a node through its fetch."""
 
-from __future__ import annotations
-
 import protocols
 from meshd.core import Effect, PayloadArrived, PayloadOffered, PieceWritten, Started
 from meshd.network.blobs.blobs import Blobs

@@ -1,7 +1,5 @@
 """Simulated meshes in which the node `z` fetches a large blob from `a`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

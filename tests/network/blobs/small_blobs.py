@@ -1,7 +1,5 @@
 """A sample blob that is small enough to be pushed, and a node that wants it."""
 
-from __future__ import annotations
-
 from meshd.core import BlobsHeld, BlobWanted, Effect, OwnerKind, Started
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.context import new_context

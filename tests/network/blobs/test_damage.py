@@ -1,7 +1,5 @@
 """Tests that the references to a blob survive its damage, and that other holders repair it."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import (

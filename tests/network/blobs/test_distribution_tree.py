@@ -1,7 +1,5 @@
 """Tests, in simulated time, that a blob which many shards need comes from its nearest holder."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from random import Random

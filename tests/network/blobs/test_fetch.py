@@ -1,7 +1,5 @@
 """Tests that a blob is fetched piece by piece within a window, and is kept while it is pinned."""
 
-from __future__ import annotations
-
 import pytest
 
 import protocols

@@ -1,7 +1,5 @@
 """Tests, in simulated time, that fetches wait for passes, continue over them and take turns."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import BlobKept, BlobPushed

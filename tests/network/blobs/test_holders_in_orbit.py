@@ -1,7 +1,5 @@
 """Tests, in simulated time, that a blob crosses a slow link once, whatever befalls its holders."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a blob stays for exactly as long as some owner holds it."""
 
-from __future__ import annotations
-
 from meshd.core import (
     BlobDamaged,
     BlobFailed,

@@ -1,7 +1,5 @@
 """Tests that a daemon leaves a third node out of a fetch over a fast link of a local network."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

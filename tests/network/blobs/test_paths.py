@@ -1,7 +1,5 @@
 """Tests, in simulated time, that blob transfers saturate slow, long and parallel paths."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import BlobWanted

@@ -1,7 +1,5 @@
 """Tests that a restarted node and its store agree on which blobs may be evicted."""
 
-from __future__ import annotations
-
 from meshd.core import OwnerKind
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.network.blobs.disk_effects import perform_disk_effects, started_with

@@ -1,7 +1,5 @@
 """Tests that small blobs are pushed to the nodes that will need them, ahead of any request."""
 
-from __future__ import annotations
-
 import pytest
 
 import protocols

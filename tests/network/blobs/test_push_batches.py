@@ -1,7 +1,5 @@
 """Small inputs and outputs travel in batches, and are fetched as usual if a batch fails."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

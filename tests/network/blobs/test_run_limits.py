@@ -1,7 +1,5 @@
 """Tests that only runs may be large, and that a peer's odd runs and requests do no harm."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import msgspec

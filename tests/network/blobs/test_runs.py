@@ -1,7 +1,5 @@
 """Tests that fast routes move runs of pieces, and that nothing else suffers from them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace

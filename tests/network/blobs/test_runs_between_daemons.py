@@ -1,7 +1,5 @@
 """Real daemons move runs of pieces, over emulated links and beside the latest release."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Tests that pieces are served round-robin, and no faster than the first hop acknowledges them."""
 
-from __future__ import annotations
-
 import pytest
 
 import protocols

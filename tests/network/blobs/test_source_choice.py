@@ -1,7 +1,5 @@
 """Tests that a fetch goes on from another source when one fails, and ends when none is left."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Only a few of the released states of a service stay in a node's cache."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import OwnerKind, ReleaseBlob

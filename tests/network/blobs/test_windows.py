@@ -1,7 +1,5 @@
 """Tests that request windows follow the transfer budgets of the nodes on a fetch's route."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

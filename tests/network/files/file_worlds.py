@@ -1,7 +1,5 @@
 """Publishes and lists files in a simulated mesh, and submits jobs that take them."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import FilePublished, FilesWanted, PayloadOffered

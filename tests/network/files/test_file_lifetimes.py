@@ -1,7 +1,5 @@
 """How published files end under the simulator: limits, retention, damage and wrong clocks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The patterns that select published files."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.network.files.names import matches

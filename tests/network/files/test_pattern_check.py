@@ -1,7 +1,5 @@
 """The warnings about a pattern's files, and the parsing of the listings on which they rest."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core.files import LISTING_HEAD, listing_of, parse_listing

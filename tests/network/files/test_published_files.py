@@ -1,7 +1,5 @@
 """Published files under the simulator: their lists on other nodes, and jobs that take them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """A test harness for one node's `Forwarder`, with sample topologies and packets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import protocols

@@ -1,7 +1,5 @@
 """A test harness for one node's `Neighbours`, with a plan of one contact."""
 
-from __future__ import annotations
-
 import protocols
 from meshd.cluster.cluster import Cluster
 from meshd.core import (

@@ -1,7 +1,5 @@
 """Worlds whose true passes are listed by hand beside the predicted ones."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World

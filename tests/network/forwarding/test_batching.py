@@ -1,7 +1,5 @@
 """Tests that an overloaded node batches payloads into one packet without losing any."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

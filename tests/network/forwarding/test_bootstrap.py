@@ -2,8 +2,6 @@
 are up.
 """
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

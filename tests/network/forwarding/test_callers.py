@@ -1,7 +1,5 @@
 """Tests of dialling back lost standing links, and of telling a restart from a duplicate key."""
 
-from __future__ import annotations
-
 import protocols
 from meshd.base.waits import REAL_TIME
 from meshd.core import (

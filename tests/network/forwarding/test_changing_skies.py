@@ -1,7 +1,5 @@
 """Tests nodes that change to a plan with other sites, and neighbours whose skies differ."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

@@ -1,7 +1,5 @@
 """The measurement of clock offsets across links, and the expiry of packets under wrong clocks."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

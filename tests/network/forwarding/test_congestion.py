@@ -1,7 +1,5 @@
 """Tests of queues, windows and shares of the store, against figures worked out by hand."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests that a relay stores a durable packet before acknowledging it, and later deletes it."""
 
-from __future__ import annotations
-
 import msgspec
 
 import protocols

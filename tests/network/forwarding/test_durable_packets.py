@@ -1,7 +1,5 @@
 """Tests that a durable packet which a relay has acknowledged survives the relay's crash."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocols.types import MILLISECOND, SECOND, Duration

@@ -1,7 +1,5 @@
 """End-to-end encryption among simulated nodes, some of which cannot encrypt."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

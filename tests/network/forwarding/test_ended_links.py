@@ -1,7 +1,5 @@
 """Tests of removing a standing link from either end, and of the record of those that fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.cluster import Cluster

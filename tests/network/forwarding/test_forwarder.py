@@ -1,7 +1,5 @@
 """Tests of custody transfer: which node holds a packet, for how long, and how loss is reported."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

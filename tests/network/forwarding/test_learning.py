@@ -1,7 +1,5 @@
 """Tests of a routing class on one forwarder: what its hooks hear, and what they send."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that packets announce upcoming transfers and measure the queues along their path."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import msgspec

@@ -1,7 +1,5 @@
 """A clock within the tolerance does not hold packets up while a path is open."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.routing.plan_router import PlanRouter

@@ -1,7 +1,5 @@
 """The estimate of an unplanned link's rate must not promise more than a real socket delivers."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.waits import REAL_TIME

@@ -1,7 +1,5 @@
 """Tests that links follow the contact plan and carry messages only after their handshake."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

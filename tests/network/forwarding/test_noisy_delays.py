@@ -1,7 +1,5 @@
 """Tests that the noise in the delays between daemons does not lead routes over a third node."""
 
-from __future__ import annotations
-
 import protocols
 from meshd.core import Effect, FrameReceived, LinkReady, LinkUp, SendFrame, Started, TimerFired
 from meshd.network.forwarding.neighbours import Neighbours

@@ -1,7 +1,5 @@
 """Tests that a packet is delivered only if it really comes from the node named as its source."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

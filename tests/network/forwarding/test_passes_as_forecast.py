@@ -1,7 +1,5 @@
 """Links and routes over passes that are earlier, later or shorter than predicted."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests of the bounds and timers of the lookups that precede encryption."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.cluster import Cluster

@@ -1,7 +1,5 @@
 """Tests that bulk packets yield to other priorities and wait when the next hop has no room."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.core import Effect, PayloadAccepted, SendFrame

@@ -1,7 +1,5 @@
 """A node that answers at another's address is accepted if a trusted operator has certified it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

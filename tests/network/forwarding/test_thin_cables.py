@@ -1,7 +1,5 @@
 """Nodes measure the rates of links outside their plan, and keep thin ones up under load."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

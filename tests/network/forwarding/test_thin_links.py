@@ -3,8 +3,6 @@
 Each bound is the transmission time of the data, with an allowance for headers that the test names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple

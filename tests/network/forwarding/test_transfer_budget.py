@@ -1,7 +1,5 @@
 """Tests that a link keeps to the smaller transfer budget of its two ends."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

@@ -1,7 +1,5 @@
 """A bootstrap node that a member of the mesh cannot dial itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import BootstrapAddressChanged

@@ -1,7 +1,5 @@
 """Builds gossip machines and signed statements, and exchanges frames between machines."""
 
-from __future__ import annotations
-
 from random import Random
 
 import protocols

@@ -1,7 +1,5 @@
 """How far a node's own beacons travel, and when a relay passes on those of others."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

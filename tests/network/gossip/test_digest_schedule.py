@@ -1,7 +1,5 @@
 """Tests that digests become rare while tables agree, and that a loss is still repaired quickly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import pytest

@@ -3,8 +3,6 @@
 Otherwise its digests would differ from its neighbours' until the statement expires.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import RecordsLoaded

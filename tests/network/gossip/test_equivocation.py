@@ -1,7 +1,5 @@
 """Tests that all nodes agree when an author signs two statements with one sequence number."""
 
-from __future__ import annotations
-
 from itertools import combinations, permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that gossip brings each author's newest valid statement, and no other, to every node."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

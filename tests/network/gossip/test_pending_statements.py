@@ -1,7 +1,5 @@
 """Tests of the limits on statements that are rejected, awaiting a certificate, or saved to disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import Note, Persist

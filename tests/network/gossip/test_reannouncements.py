@@ -1,7 +1,5 @@
 """Tests that a lattice repairs the loss of an update, although digests leave it out."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that nodes with the same roster gossip only the statements that differ from it."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

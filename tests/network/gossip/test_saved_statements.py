@@ -1,7 +1,5 @@
 """Tests that a wrong clock deletes no saved statement, and blocks no later one."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

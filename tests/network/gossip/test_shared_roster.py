@@ -1,7 +1,5 @@
 """Tests of a mesh whose nodes share a roster from the start, and gossip only deviations from it."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

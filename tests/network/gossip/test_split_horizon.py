@@ -1,7 +1,5 @@
 """Tests how far load beacons travel in a fleet without lasers, whose stations are linked."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

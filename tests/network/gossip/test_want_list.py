@@ -1,7 +1,5 @@
 """Tests that announced statements are requested until they arrive, even if a neighbour is lost."""
 
-from __future__ import annotations
-
 from meshd.cluster.local_health import LocalHealth
 from meshd.network.gossip.want_list import WantList
 from protocols.types import SECOND, NodeId

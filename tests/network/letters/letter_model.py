@@ -6,8 +6,6 @@ its transitions is computed once. A commit is atomic with its event, and the sen
 expire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple

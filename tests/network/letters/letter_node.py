@@ -1,7 +1,5 @@
 """One end of an exchange of letters, without a network or a clock."""
 
-from __future__ import annotations
-
 import protocols
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.core import (

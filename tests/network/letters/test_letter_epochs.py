@@ -1,7 +1,5 @@
 """Tests that streams go on, or fail with a code, after either end has lost its disk."""
 
-from __future__ import annotations
-
 import pytest
 
 import protocols

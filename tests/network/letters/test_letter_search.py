@@ -3,8 +3,6 @@
 Run with `-s` to see the number of states and the shortest path to each planted bug.
 """
 
-from __future__ import annotations
-
 import sys
 
 import pytest

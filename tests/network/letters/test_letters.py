@@ -2,8 +2,6 @@
 stream order.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 

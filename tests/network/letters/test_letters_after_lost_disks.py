@@ -1,7 +1,5 @@
 """Streams of letters after a lost disk, and what the invariants excuse about them."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.network.letters.mailbox import Mailbox

@@ -1,7 +1,5 @@
 """A letter's receipt follows it closely, even if the letter is first across a healed partition."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocols.types import MILLISECOND, SECOND

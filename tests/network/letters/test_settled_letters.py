@@ -1,7 +1,5 @@
 """A receiver remembers a read letter until its sender can no longer repeat it."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Tests of how a node judges the absence of another."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import msgpack
 

@@ -1,7 +1,5 @@
 """Tests that only silence during a contact causes suspicion, and that a new presence refutes it."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.waits import Pace

@@ -1,7 +1,5 @@
 """Tests of the verdicts on a satellite without lasers, whose passes may fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.orbits.contacts import plan_from_contacts

@@ -1,7 +1,5 @@
 """What becomes of the suspicions that a node published before it was revoked."""
 
-from __future__ import annotations
-
 from protocols.types import SECOND
 from sim.drivers.heap.mesh_operator import MeshOperator
 from sim.scenario.actions import Cut, Revoke

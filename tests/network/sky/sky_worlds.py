@@ -1,7 +1,5 @@
 """Functions that publish versions of the sky in a simulated mesh, and read what nodes hold."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

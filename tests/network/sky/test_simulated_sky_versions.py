@@ -1,7 +1,5 @@
 """Versions of the sky in the simulator, on generated catalogues of polar satellites."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of who may publish versions of the sky, and of the bounds on what a node holds."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

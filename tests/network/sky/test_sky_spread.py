@@ -1,7 +1,5 @@
 """Tests of how versions of the sky spread through a simulated mesh."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

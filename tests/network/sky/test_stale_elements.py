@@ -1,7 +1,5 @@
 """A day of jobs on real satellites, planned from elements that are days older than the truth."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

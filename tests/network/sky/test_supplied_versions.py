@@ -1,7 +1,5 @@
 """A version of the sky whose blob is stored by other means than the sky's own fetch."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import structs
 

@@ -1,7 +1,5 @@
 """A satellite whose elements are weeks old keeps the passes in which it can fetch new ones."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

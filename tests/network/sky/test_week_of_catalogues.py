@@ -1,7 +1,5 @@
 """Six simulated days of jobs on 24 of Planet's satellites, which take each day's real catalogue."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from statistics import median
 

@@ -1,7 +1,5 @@
 """A stream reaches an application at most once, whatever its receiver has forgotten."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A connection delivers exactly the bytes written, despite loss, duplication and reordering."""
 
-from __future__ import annotations
-
 import heapq
 from itertools import count
 from random import Random

@@ -1,7 +1,5 @@
 """Injects problems into a simulated node, and reads which of them another node shows."""
 
-from __future__ import annotations
-
 from meshd.core import ProblemsFound
 from meshd.node.health.dossiers import KnownProblem
 from sim.world import World

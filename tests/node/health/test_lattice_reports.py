@@ -1,7 +1,5 @@
 """In a lattice, a report stays in its neighbourhood, but reaches the origins of standing jobs."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A satellite reports the age of its own elements, and not that of the others."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.node.health.orbit import orbit_problems

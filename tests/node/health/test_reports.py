@@ -1,7 +1,5 @@
 """Whole nodes under the simulator report their problems to a station, across gaps and restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 

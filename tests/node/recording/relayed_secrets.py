@@ -1,7 +1,5 @@
 """Sends a job, a letter and a tunnel between two daemons, and searches recordings for them."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

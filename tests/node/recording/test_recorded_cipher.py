@@ -1,7 +1,5 @@
 """Tests that a replay gets the results of a node's cipher without a key, and only for its input."""
 
-from __future__ import annotations
-
 from meshd.node.recording.cipher import RecordingCipher, ReplayedCipher
 from protocols.cipher import Cipher, Encrypted
 from protocols.types import NodeId

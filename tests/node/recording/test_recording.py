@@ -1,7 +1,5 @@
 """Checks that a recording restores its entries exactly, and that invalid data is rejected."""
 
-from __future__ import annotations
-
 import string
 import types
 import typing

@@ -1,7 +1,5 @@
 """Tests what the recordings of real daemons hold of the payloads that pass through them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The rows of the table of requests that name a job which has left the node's memory."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs import archive
 from tests.node.requests.job_calls import cancel, cancelled, completed, retry, submit
 from tests.node.requests.request_table import done, row

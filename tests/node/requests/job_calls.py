@@ -1,7 +1,5 @@
 """The requests about jobs, in both forms that the table of requests needs."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core.job_requests import (

@@ -1,7 +1,5 @@
 """The rows of the table of requests that submit, cancel, retry and remove jobs."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import msgspec

@@ -1,7 +1,5 @@
 """The rows of the table of requests for standing jobs, services, outages and drains."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from msgspec import msgpack

@@ -5,8 +5,6 @@ A row is a short script that ends with a request, and the code and words of its 
 alike on both meshes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

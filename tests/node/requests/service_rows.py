@@ -1,7 +1,5 @@
 """The rows of the table of requests for calls to services."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec import UNSET, msgpack

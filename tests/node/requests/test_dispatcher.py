@@ -1,7 +1,5 @@
 """Requests are atomic, bounded and recordable, and no handler goes around them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Work that is expected to outlast its time limit gets a warning."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.client import Job

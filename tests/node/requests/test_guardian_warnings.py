@@ -1,7 +1,5 @@
 """Tests what a user is told about a job whose guardians have changed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Every refusal of a node has a row, whose answer is the same in the simulator and in a daemon."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import sys

@@ -1,7 +1,5 @@
 """Tests that any node can read, ask, update, stop and remove a service."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

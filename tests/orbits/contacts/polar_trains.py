@@ -1,7 +1,5 @@
 """Trains of satellites in polar orbits, which compete for the antennas of one station."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from meshd.orbits.contacts import ContactPlan, LinkPolicy

@@ -1,7 +1,5 @@
 """Irregular constellations for topology tests, and a reference check of laser visibility."""
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -1,7 +1,5 @@
 """Tests of the time that lasers need to lock on, and that no contact depends on a plan's window."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any

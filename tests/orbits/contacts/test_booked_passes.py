@@ -3,8 +3,6 @@
 The expected contacts are those of the same constellation without bookings, cut by hand.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

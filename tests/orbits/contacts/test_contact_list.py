@@ -1,7 +1,5 @@
 """Tests that lookups in a list of contacts agree with brute force, and read only a few of them."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of predicted contacts against the propagator, direct bisection and published ranges."""
 
-from __future__ import annotations
-
 import math
 import random
 from dataclasses import replace

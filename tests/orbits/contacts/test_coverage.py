@@ -1,7 +1,5 @@
 """Tests of when satellites are over a region, checked against directly sampled geometry."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

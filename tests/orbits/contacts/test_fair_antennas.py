@@ -1,7 +1,5 @@
 """The ground policy `fair`, compared second by second with an exactly equal sharing of antennas."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests that a catalogue's laser links are deterministic, connected, long-lived and feasible."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from itertools import pairwise

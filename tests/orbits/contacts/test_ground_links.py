@@ -1,7 +1,5 @@
 """Tests of ground links, both to all satellites in view and limited by a station's antennas."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Terrestrial links between stations, and different rates up and down, in plans and searches."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import cache
 from itertools import permutations

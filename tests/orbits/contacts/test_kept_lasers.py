@@ -1,7 +1,5 @@
 """Tests that an update of the sky leaves laser links where they are."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import networkx

@@ -1,7 +1,5 @@
 """Tests the links of a formation, rates that follow distance, and counts of usable links."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

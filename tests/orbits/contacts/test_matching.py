@@ -1,7 +1,5 @@
 """Tests of the matching, interval diff and ranking kernels against simple reference versions."""
 
-from __future__ import annotations
-
 import networkx
 import numpy as np
 import pytest

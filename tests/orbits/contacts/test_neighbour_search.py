@@ -3,8 +3,6 @@
 It must find all close pairs of a sparse constellation, and a deterministic subset in a dense one.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from scipy.spatial.distance import pdist, squareform

@@ -1,7 +1,5 @@
 """Tests of the queries that a contact plan answers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

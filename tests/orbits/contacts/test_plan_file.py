@@ -1,7 +1,5 @@
 """Tests of the plan file format and of the comparison of two plans."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

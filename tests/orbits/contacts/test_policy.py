@@ -1,7 +1,5 @@
 """Tests of link policies: the default for each constellation, and settings that override it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx as nx

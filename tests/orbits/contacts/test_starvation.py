@@ -1,7 +1,5 @@
 """The warning about satellites that `highest` and `longest` starve, wherever it is shown."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

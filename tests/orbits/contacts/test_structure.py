@@ -1,7 +1,5 @@
 """Tests of the detection of shells and orbital planes in a catalogue."""
 
-from __future__ import annotations
-
 import pytest
 from skies import NOON, SHELLS, irregular_elements, sky_of
 

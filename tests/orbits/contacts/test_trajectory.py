@@ -1,7 +1,5 @@
 """Tests that replacing sites in a trajectory gives exact results and leaves the original intact."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from meshd.orbits.contacts.trajectory import MOVED_MAX, Trajectory, trajectory_of

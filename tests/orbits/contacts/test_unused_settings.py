@@ -1,7 +1,5 @@
 """Link settings without an effect are named, and they really leave the contacts unchanged."""
 
-from __future__ import annotations
-
 import difflib
 from pathlib import Path
 

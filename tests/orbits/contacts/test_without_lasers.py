@@ -1,7 +1,5 @@
 """The link policy `none`, for fleets whose satellites link only to the ground."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

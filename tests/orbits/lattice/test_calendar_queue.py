@@ -1,7 +1,5 @@
 """The calendar queue against `heapq`, and the search that uses it against recorded results."""
 
-from __future__ import annotations
-
 import heapq
 import random
 

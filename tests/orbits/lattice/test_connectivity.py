@@ -1,7 +1,5 @@
 """A crowded shell is connected whatever its number of planes, by SciPy's connected components."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from scipy.sparse import coo_array

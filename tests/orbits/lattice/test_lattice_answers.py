@@ -1,7 +1,5 @@
 """Timelines, regions and topology metrics of a lattice, against simpler ways to compute them."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """What the dashboard draws of a lattice, against the lattice's own positions and searches."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -1,7 +1,5 @@
 """A lattice's links are mutual, physically possible, and the same in every kind of query."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Routes and contacts of a lattice with planned outages, against a contact plan with the same."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.orbits.contacts.interruptions import Interruption, interrupted

@@ -1,7 +1,5 @@
 """The search of a lattice against SciPy's Dijkstra on the whole graph."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import pairwise
 

@@ -1,7 +1,5 @@
 """Lattices for tests, and their whole graphs as a reference for the search."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

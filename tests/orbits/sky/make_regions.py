@@ -6,8 +6,6 @@ The bundled file was made from `ne_10m_admin_0_countries_deu` (version 5.1.1) an
 `ne_50m_geography_marine_polys`. Only the 10m set has every small country.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -1,7 +1,5 @@
 """Sample Orbit Mean-Elements Messages (OMM), and a writer for each of their formats."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

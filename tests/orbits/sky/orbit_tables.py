@@ -1,7 +1,5 @@
 """Test orbits, and helpers that write them as OEM files and operator ephemerides."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

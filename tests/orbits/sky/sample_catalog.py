@@ -1,7 +1,5 @@
 """A sample catalogue of two-line element sets, and a function that loads texts as a sky."""
 
-from __future__ import annotations
-
 from meshd.base.intake.text import Document
 from meshd.orbits.sky.sources import LoadedSky, sky_from_documents
 from sim.scenario.files import EXPERIMENTS

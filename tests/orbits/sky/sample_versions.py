@@ -1,7 +1,5 @@
 """Builds sample orbits, skies and versions of the sky."""
 
-from __future__ import annotations
-
 from meshd.orbits.sky import Elements, Sky
 from meshd.orbits.sky.changes import decode_changes, encode_changes
 from meshd.orbits.sky.propagate import Sgp4

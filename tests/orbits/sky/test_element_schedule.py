@@ -1,7 +1,5 @@
 """Tests that new elements take effect at an agreed time, in whatever order nodes receive them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests which element sets are accepted, and the line and code reported for rejected ones."""
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests that files saved by Windows tools, spreadsheets and browsers load like the originals."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import zipfile

@@ -1,7 +1,5 @@
 """Tests that every format yields the same elements, and that an independent parser agrees."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests conversions of reference frames and time systems against astropy and Skyfield."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

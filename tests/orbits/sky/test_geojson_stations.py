@@ -1,7 +1,5 @@
 """Stations are read from GeoJSON points, and a file's name is not taken for a city."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that Hypatia's folders load unchanged, and that contradictions in them are reported."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.orbits.sky.formats.hypatia import read_folder

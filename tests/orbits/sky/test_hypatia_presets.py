@@ -1,7 +1,5 @@
 """Tests that the Hypatia presets reproduce its TLE text and link rules, including its errors."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests that OEM XML from an independent writer loads, and that errors report their line."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The times at which elements and ephemerides run out, with and without pending versions."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

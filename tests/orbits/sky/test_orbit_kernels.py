@@ -1,7 +1,5 @@
 """Tests the compiled kernels for circular orbits against plain NumPy and Python."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests the presets' sizes, altitudes, inclinations and phasing, and constellation codes."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Tests satellite positions against Vallado's reference vectors, Skyfield and the SGP4 library."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

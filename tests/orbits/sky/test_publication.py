@@ -1,7 +1,5 @@
 """Tests of numbering, withdrawing and compacting the versions in an author's manifest."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests propagation against published results: Vallado's SGP4 vectors and Skyfield's passes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from importlib.resources import files
 from itertools import pairwise

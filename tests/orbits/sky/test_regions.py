@@ -1,7 +1,5 @@
 """Tests named regions and GeoJSON outlines, against shapely (GEOS) and brute force."""
 
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path

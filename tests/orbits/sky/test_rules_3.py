@@ -1,7 +1,5 @@
 """Tests what version 3 of the sky rules reads and merges, and that version 2 stays as released."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests of the check that an operator's key signs only what the operator has asked for."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

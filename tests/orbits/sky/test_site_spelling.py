@@ -1,7 +1,5 @@
 """Tests of which spellings name the same site, in scripts that write vowels as marks."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.base.names import fold, matching_nodes, site_order

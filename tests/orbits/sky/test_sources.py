@@ -1,7 +1,5 @@
 """Tests loading operator ephemerides, and mixing ephemerides and elements in one constellation."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests the direction of the Sun against JPL's planetary ephemeris."""
 
-from __future__ import annotations
-
 import warnings
 from pathlib import Path
 from typing import Any

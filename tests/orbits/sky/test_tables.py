@@ -1,7 +1,5 @@
 """Tests that ephemeris tables are read from OEM and interpolated over their whole span."""
 
-from __future__ import annotations
-
 import math
 from itertools import pairwise
 from pathlib import Path

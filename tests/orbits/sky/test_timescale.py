@@ -1,7 +1,5 @@
 """Tests Julian dates, sidereal time, and the parsing and formatting of times."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests of proposing, encoding and applying versions of the sky."""
 
-from __future__ import annotations
-
 import itertools
 from compression import zstd
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests Walker presets, the IETF constellation code, and the lookup of city names."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests of reading booked passes from tables, and from the plans of ION and HDTN."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that any site name survives each export format, as read by that format's own parser."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """Tests of the GraphML, GEXF and CZML exports, which networkx and czml3 read back."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

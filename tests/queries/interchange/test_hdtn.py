@@ -1,7 +1,5 @@
 """HDTN's contact plans, one-way contacts and ties, against a brute-force search."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import random

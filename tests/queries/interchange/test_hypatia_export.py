@@ -1,7 +1,5 @@
 """Tests of the Hypatia export, which parse the folder as Hypatia's README describes it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from itertools import islice

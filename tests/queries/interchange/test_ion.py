@@ -1,7 +1,5 @@
 """Tests of reading and writing ION contact plans, against ION's rules and against tvgutil."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The models follow `rfx_insert_contact` and `rfx_insert_range` in ION's `ici/libr
 contact timer in HDTN's `module/router/src/router.cpp`.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from itertools import permutations

@@ -1,7 +1,5 @@
 """Tests of the statuses, zones and layouts with which providers list their passes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulated meshes of one-letter nodes that are linked by given contacts."""
 
-from __future__ import annotations
-
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.world import World

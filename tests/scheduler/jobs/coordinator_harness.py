@@ -1,7 +1,5 @@
 """A test harness for a job's coordinator, and functions that read its effects."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

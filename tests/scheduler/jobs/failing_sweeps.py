@@ -1,7 +1,5 @@
 """Submits and retries simulated jobs in which some shards exceed their limits."""
 
-from __future__ import annotations
-
 from meshd.core import JobRetried
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.jobspec import JobSpec, Limits, ShardSpec

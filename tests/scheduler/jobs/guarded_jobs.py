@@ -1,7 +1,5 @@
 """Simulated meshes and submissions for the tests of what an accepted job survives."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import msgspec

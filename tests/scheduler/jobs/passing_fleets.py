@@ -1,7 +1,5 @@
 """Simulated satellites that pass a station in turn, and the timing of their jobs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

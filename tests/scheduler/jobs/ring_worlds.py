@@ -1,7 +1,5 @@
 """A simulated ring of cabled nodes, and the status and guardians of its jobs."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.types import MILLISECOND, SECOND, Duration, JobId
 from sim.world import World

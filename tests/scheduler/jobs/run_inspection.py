@@ -1,7 +1,5 @@
 """Asks a simulated node about the runs of a job, as `meshd job logs` does."""
 
-from __future__ import annotations
-
 from meshd.core.job_requests import RunsInspection
 from protocols.types import MINUTE
 from sim.engine.requests import ClientRequest, RequestWatcher

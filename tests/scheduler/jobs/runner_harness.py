@@ -1,7 +1,5 @@
 """Builds a `ShardRunner` and offers for it, and reads its effects."""
 
-from __future__ import annotations
-
 import protocols
 from meshd.core import Effect, PayloadOffered, RunShard, ShardFinished
 from meshd.scheduler.jobs.holder.admission import WorkPolicy

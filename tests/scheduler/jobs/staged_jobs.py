@@ -1,7 +1,5 @@
 """A job whose shards form a chain, and the messages that its coordinator exchanges."""
 
-from __future__ import annotations
-
 from meshd.core import Effect
 from protocols.job import Finished, Offer
 from protocols.jobspec import ShardSpec

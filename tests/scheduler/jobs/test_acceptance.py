@@ -1,7 +1,5 @@
 """Tests of what the acceptance of a job promises, and of strict submissions."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

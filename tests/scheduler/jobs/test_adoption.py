@@ -1,7 +1,5 @@
 """Tests that a new leader adopts running shards without restarting them when a leader is lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import JobCancelled, PayloadOffered, ShardLogged

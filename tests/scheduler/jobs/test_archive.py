@@ -1,7 +1,5 @@
 """Ended jobs leave a node's memory, but are remembered and can be loaded, under the simulator."""
 
-from __future__ import annotations
-
 import dataclasses
 import tracemalloc
 

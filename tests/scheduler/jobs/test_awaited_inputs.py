@@ -1,7 +1,5 @@
 """Tests of how long a job waits for the holder of a published input."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import RecordsLoaded

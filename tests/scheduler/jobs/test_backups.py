@@ -1,7 +1,5 @@
 """Tests of backup copies for stragglers, and of learning which nodes are slow."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the tiny shards of a batch share their acceptances, releases and bookkeeping."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that a checkpoint is offered only with the inputs that it was made from."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import BlobStored, BlobWanted

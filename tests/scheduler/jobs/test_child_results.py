@@ -1,7 +1,5 @@
 """The results of child jobs: those of a retry, and those that arrive after their child's end."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core import BlobWanted

@@ -1,7 +1,5 @@
 """Tests of the sizes of child jobs, and of the files that their shards wait for."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.jobs.child_files import ChildFiles

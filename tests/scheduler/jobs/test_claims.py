@@ -1,7 +1,5 @@
 """Tests of how holders claim their shards from a new leader, which adopts or releases them."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

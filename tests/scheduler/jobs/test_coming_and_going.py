@@ -1,7 +1,5 @@
 """Simulated nodes that join, return or go dark: they take queued work and keep planned gaps."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

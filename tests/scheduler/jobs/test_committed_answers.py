@@ -1,7 +1,5 @@
 """What users and holders are told about a job rests on committed rows."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import JobCancelled, Note

@@ -1,7 +1,5 @@
 """Tests of how the coordinator places shards, tracks their leases and ends a job."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

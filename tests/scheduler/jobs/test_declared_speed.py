@@ -1,7 +1,5 @@
 """Tests that a holder bids, steals, drains and budgets its power at its declared speed."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.orbits.sunlight import SimulatedSun

@@ -1,7 +1,5 @@
 """Work stays with its operator by default: a, c and e are ours, and b and d are theirs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

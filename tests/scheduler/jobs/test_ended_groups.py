@@ -1,7 +1,5 @@
 """What the guardians of a job send after the job has ended."""
 
-from __future__ import annotations
-
 from meshd.core import PayloadArrived
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.states import JobStatus

@@ -1,7 +1,5 @@
 """Tests of gang scheduling: all-or-nothing placement of pipelines, and slot reservations."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The shards of a holder whose passes are late, broken or lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocols.jobspec import JobSpec, Limits, PlacementSpec, ShardSpec

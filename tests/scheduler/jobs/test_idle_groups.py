@@ -1,7 +1,5 @@
 """Tests that waiting jobs cost their guardians nothing, and still survive the loss of any one."""
 
-from __future__ import annotations
-
 import cProfile
 from collections import Counter
 

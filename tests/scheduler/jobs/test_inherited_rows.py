@@ -1,7 +1,5 @@
 """Tests of what guardians, new leaders and retries inherit from a job's coordinator."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.jobs.attempts import next_attempt

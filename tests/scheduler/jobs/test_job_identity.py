@@ -1,7 +1,5 @@
 """Tests that two jobs with one id never touch each other."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

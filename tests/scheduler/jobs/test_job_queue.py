@@ -1,7 +1,5 @@
 """Tests of the coordinator's queue: its order, its cost, and what it tells a waiting job."""
 
-from __future__ import annotations
-
 import cProfile
 from itertools import product
 from random import Random

@@ -1,7 +1,5 @@
 """Tests, in simulated time, of jobs whose nodes are in contact for a minute in every ten."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import msgspec

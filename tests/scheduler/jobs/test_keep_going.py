@@ -1,7 +1,5 @@
 """Tests `keep_going`, `retries` and retried jobs in simulated meshes, under all invariants."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

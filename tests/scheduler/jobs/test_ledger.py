@@ -1,7 +1,5 @@
 """Tests the usage ledger in simulated meshes, against the receipts that the nodes signed."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

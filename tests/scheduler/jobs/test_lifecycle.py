@@ -1,7 +1,5 @@
 """Tests of a job's states: the table of transitions, and what a job does while it ends or waits."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

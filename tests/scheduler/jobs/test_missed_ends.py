@@ -1,7 +1,5 @@
 """Tests that a node learns how a job has ended in its absence, and gets or remakes the results."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

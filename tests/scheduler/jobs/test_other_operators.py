@@ -1,7 +1,5 @@
 """Two operators share a simulated mesh: a, c, e and g are ours, and b, d and f are theirs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the other files in `out/` are voted on, and stored together with their result."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import Effect, Persist

@@ -1,7 +1,5 @@
 """Tests that predicted gaps neither block nor disturb a job's guardians."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the files that a stage passes to the next, and of what offers and deliveries keep."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

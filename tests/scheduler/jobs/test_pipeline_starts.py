@@ -1,7 +1,5 @@
 """The start of a pipeline is judged by the leases of that moment, not of the event's end."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import ReportJob

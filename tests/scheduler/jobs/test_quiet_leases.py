@@ -1,7 +1,5 @@
 """Quiet leases save renewals, and delay no failover by more than 2 s."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a result is accepted only with a receipt that its holder signed for that lease."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

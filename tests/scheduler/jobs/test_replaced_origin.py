@@ -1,7 +1,5 @@
 """A removal at an origin that was replaced as a guardian says what it leaves behind."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cli import job_rm

@@ -1,7 +1,5 @@
 """Tests that a replicated job survives the loss of its coordinator, its guardians or its sink."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

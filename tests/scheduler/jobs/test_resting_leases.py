@@ -1,7 +1,5 @@
 """Tests that a shard which runs for hours needs few renewals and beacons, yet fails over soon."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.directory import Directory

@@ -1,7 +1,5 @@
 """Tests of how the coordinator announces a result to the sink, and when it retransmits."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import PayloadLost, PayloadOffered

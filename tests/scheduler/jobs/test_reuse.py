@@ -1,7 +1,5 @@
 """Jobs that reuse the shards of an earlier job, under the simulator."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

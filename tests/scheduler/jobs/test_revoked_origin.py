@@ -1,7 +1,5 @@
 """Tests that the jobs of a node end when its certificate is revoked."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.jobs.states import JobStatus

@@ -1,7 +1,5 @@
 """Tests, in simulated time, how a coordinator asks holders about their runs."""
 
-from __future__ import annotations
-
 import pytest
 
 import protocols

@@ -1,7 +1,5 @@
 """Tests of a holder's sizes, displacement, preemption, overdue reports and sources of blobs."""
 
-from __future__ import annotations
-
 from unittest.mock import ANY
 
 import pytest

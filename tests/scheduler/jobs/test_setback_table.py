@@ -1,7 +1,5 @@
 """Tests of the table of setbacks against the retry budgets that the manual promises."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.jobs.coordinator.setback_table import (

@@ -1,7 +1,5 @@
 """Tests that batched shards share signatures and get one result each, even if a node dies."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a checkpoint survives the loss of its holder, and that the next holder resumes it."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """The keys by which shards are reused, and how a job's `reuse` is stored."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Tests that a node runs the shards it accepts within its slots, and reports on them."""
 
-from __future__ import annotations
-
 from unittest.mock import ANY
 
 import pytest

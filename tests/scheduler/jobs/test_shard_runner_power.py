@@ -1,7 +1,5 @@
 """Tests that a shortage of power delays, declines or hands back a shard, but never fails it."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Tests that a sink acknowledges a result only once it is on disk, and keeps the first result."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """A new guardian is kept while its copy makes progress, and is replaced if it does not."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import msgpack
 

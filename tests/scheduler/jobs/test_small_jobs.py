@@ -3,8 +3,6 @@
 Small inputs are pushed with the offer, and the job's end is committed with its last result.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.network.blobs.requests import PieceRequests

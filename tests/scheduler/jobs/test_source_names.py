@@ -1,7 +1,5 @@
 """Tests of the names that shards inherit from their input files."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

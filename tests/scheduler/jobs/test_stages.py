@@ -1,7 +1,5 @@
 """Tests of jobs in which shards take the outputs of other shards as inputs."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import Effect, Persist

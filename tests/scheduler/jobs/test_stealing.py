@@ -1,7 +1,5 @@
 """Tests of work stealing: an idle node asks a busy one, and the coordinator moves the lease."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Tests of ordinary jobs under damage, full stores and wrong clocks, and of their deletion."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

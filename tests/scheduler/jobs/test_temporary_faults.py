@@ -1,7 +1,5 @@
 """Temporary faults delay a job, and cost it neither a retry nor a second run."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim import Simulation

@@ -1,7 +1,5 @@
 """Sink failover when no node is left that could report the sink as missing."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.jobs.states import JobStatus

@@ -1,7 +1,5 @@
 """A job replaces a lost sink that no neighbour reports, but waits for one that has a pass ahead."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import TrustRevoked

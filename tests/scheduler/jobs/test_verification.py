@@ -1,7 +1,5 @@
 """Tests of result verification: copies run on different nodes, which vote on the output."""
 
-from __future__ import annotations
-
 from random import Random
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests that a guardian without a record revives no job, and does not hold up a new one."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from random import Random
 

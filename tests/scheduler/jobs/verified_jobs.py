@@ -1,7 +1,5 @@
 """Submits jobs with `verify` to a coordinator, and reads where their copies are offered."""
 
-from __future__ import annotations
-
 from meshd.core import Effect
 from protocols.job import Offer
 from protocols.types import SECOND, NodeId

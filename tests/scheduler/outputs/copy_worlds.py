@@ -1,7 +1,5 @@
 """Three simulated nodes with an output that has two copies."""
 
-from __future__ import annotations
-
 from protocols.types import MINUTE, SECOND
 from sim.scenario.actions import Submit
 from sim.world import submit_job

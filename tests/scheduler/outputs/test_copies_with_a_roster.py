@@ -1,7 +1,5 @@
 """The repair of second copies among nodes whose presences never differ from their roster."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.orbits.contacts import plan_from_contacts

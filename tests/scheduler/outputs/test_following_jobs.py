@@ -1,7 +1,5 @@
 """Jobs that wait for another job and take its outputs, under the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import JobCancelled, JobForgotten, JobRetried, Note, RetiredSite, RetirementsChanged

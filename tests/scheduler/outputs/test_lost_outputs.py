@@ -1,7 +1,5 @@
 """The repair and the removal of results and published outputs, under the simulator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The check of a pattern against the listings of the jobs that made its files, simulated."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import FileRemoved, FilesWanted, JobCancelled, JobRetried, Note, TimerFired

@@ -1,7 +1,5 @@
 """Jobs that publish their outputs where they were made, under the simulator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

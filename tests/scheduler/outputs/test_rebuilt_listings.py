@@ -1,7 +1,5 @@
 """A following job whose predecessor's sink has lost the listings, under the simulator."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import FileRemoved

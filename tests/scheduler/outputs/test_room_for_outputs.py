@@ -1,7 +1,5 @@
 """The room that published files take, and jobs that wait for it, under the simulator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from random import Random
 

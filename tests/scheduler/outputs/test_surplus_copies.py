@@ -1,7 +1,5 @@
 """The removal of a second copy whose holder has been replaced, under the simulator."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

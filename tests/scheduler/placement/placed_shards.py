@@ -1,7 +1,5 @@
 """Runs earliest-finish placement on given shards and nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from meshd.scheduler.placement.candidates import Candidate, table_of

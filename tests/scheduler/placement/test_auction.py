@@ -1,7 +1,5 @@
 """Tests of auctions: the best bid wins, and a node that does not answer causes little delay."""
 
-from __future__ import annotations
-
 from random import Random
 
 import numpy as np

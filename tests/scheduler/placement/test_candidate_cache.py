@@ -1,7 +1,5 @@
 """Tests that the candidates cached by `LoadTable` always equal freshly assessed ones."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests that incrementally updated candidate tables equal tables built from scratch."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from hypothesis import given

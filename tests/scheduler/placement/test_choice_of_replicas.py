@@ -1,7 +1,5 @@
 """The lazy choice of guardians, compared with a reference that ranks the whole fleet."""
 
-from __future__ import annotations
-
 import cProfile
 import random
 from collections import Counter

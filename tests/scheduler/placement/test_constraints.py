@@ -1,7 +1,5 @@
 """Tests of placement constraints, checked against orbits and the data that nodes publish."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests that shards run where their data is, on satellites with fast links behind a slow uplink."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

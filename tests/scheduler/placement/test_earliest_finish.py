@@ -1,7 +1,5 @@
 """Tests that earliest-finish placement matches a brute-force search and makes use of slack."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import combinations_with_replacement

@@ -1,7 +1,5 @@
 """Runtime estimates are corrected by the measured runtimes of the same kind of work."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -4,8 +4,6 @@ Node b starts at dusk with 85% of its 20 kWh. Its bus takes 3 kW x 0.6 h / 0.95 
 which leaves 5% above the floor. It then gains 1% in 7 s, so its power is ample 70 s after dawn.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

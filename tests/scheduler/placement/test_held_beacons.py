@@ -3,8 +3,6 @@
 The nodes a, b and c form a line. Only c has a slot, b submits a shard of 60 s, and a watches.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import Publish

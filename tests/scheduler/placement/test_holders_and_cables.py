@@ -1,7 +1,5 @@
 """Tests that shards stay with their published inputs, and keep large data off thin cables."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.daemon.standing_transfers import RouteLink, links_of, transfer_along

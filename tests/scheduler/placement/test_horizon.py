@@ -1,7 +1,5 @@
 """The load that a coordinator assumes for nodes whose routine beacons do not reach it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.cluster.cluster import Cluster

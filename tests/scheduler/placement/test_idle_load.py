@@ -1,7 +1,5 @@
 """Tests that a node at the idle load listed in the roster sends no beacons and still gets work."""
 
-from __future__ import annotations
-
 import tracemalloc
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests where jobs with container images run, and which layers move, in simulated meshes."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

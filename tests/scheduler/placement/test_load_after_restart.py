@@ -1,7 +1,5 @@
 """Tests that a restarted node withdraws the beacon with which it announced its shutdown."""
 
-from __future__ import annotations
-
 from meshd.core import Draining
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.scheduler.jobs.holder.admission import WorkPolicy

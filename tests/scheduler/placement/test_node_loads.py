@@ -1,7 +1,5 @@
 """Tests of how a node's beacon, queue capacity and work policy limit the work that it gets."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests that placement uses the speeds that nodes declare, and learns those that they do not."""
 
-from __future__ import annotations
-
 from random import Random
 from statistics import median
 

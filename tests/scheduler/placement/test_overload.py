@@ -1,7 +1,5 @@
 """Tests of the order in which a node serves tasks whose deadlines it cannot all meet."""
 
-from __future__ import annotations
-
 from itertools import accumulate, combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that pipeline placement finds the earliest finish, compared with a brute-force search."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests that coordinators plan behind each other's bookings, and allow for overruns."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from random import Random

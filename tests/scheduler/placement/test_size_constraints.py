@@ -1,7 +1,5 @@
 """Tests which nodes are large enough for a shard, or for the workers of an executor."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A slot that is reserved for a pipeline stays reserved, and yet reservations starve no task."""
 
-from __future__ import annotations
-
 from meshd.scheduler.placement.slots import YIELD_NS, SlotSchedule, SlotTask
 from protocols.types import HOUR, SECOND, Instant
 

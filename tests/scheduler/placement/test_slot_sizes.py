@@ -1,7 +1,5 @@
 """Tests of `SlotSchedule` with sizes and users: backfilling, bids, displacement and preemption."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests of `SlotSchedule`: start order, fairness, predicted free times and work stealing."""
 
-from __future__ import annotations
-
 import heapq
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that a node whose release is too old gets no work of any kind until it is upgraded."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

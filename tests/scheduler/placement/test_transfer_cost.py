@@ -1,7 +1,5 @@
 """Tests that placement accounts for inputs queueing on the coordinator's own links."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.cluster import Cluster

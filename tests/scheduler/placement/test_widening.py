@@ -1,7 +1,5 @@
 """Tests that a job with more shards than near slots uses farther nodes only where that pays."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """Simulated satellites with fast links between them, behind one slow uplink."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Energy is conserved, and temperatures agree with a numerical solver."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

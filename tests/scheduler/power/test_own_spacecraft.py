@@ -1,7 +1,5 @@
 """Tests of spacecraft that users describe in files, and of the thermal model with two bodies."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that one forecast says what an idle node would otherwise have reported every 10 s."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the radiation model against the measured anomaly and the Poisson distribution."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests of the placement penalties for eclipse, an empty battery and heat."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

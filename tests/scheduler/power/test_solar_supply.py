@@ -1,7 +1,5 @@
 """Tests that a solar-powered node waits for sunlight and keeps its battery above the floor."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

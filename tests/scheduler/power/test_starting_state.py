@@ -1,7 +1,5 @@
 """The state in which a node finds its spacecraft, against hand calculations and brute force."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

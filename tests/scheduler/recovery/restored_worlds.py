@@ -1,7 +1,5 @@
 """Simulated meshes in which the node a is restored from a backup."""
 
-from __future__ import annotations
-
 from meshd.core import PayloadArrived
 from meshd.node.restore import declare_restored
 from protocols.codecs import RECOVERY

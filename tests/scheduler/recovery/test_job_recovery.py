@@ -1,7 +1,5 @@
 """A restored node learns the true state of its jobs, also among strangers and under faults."""
 
-from __future__ import annotations
-
 from dataclasses import replace as copy_with
 from unittest.mock import Mock
 

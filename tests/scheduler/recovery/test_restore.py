@@ -1,7 +1,5 @@
 """Tests of the declared restore: its decision on each kind of row, and restored nodes in a mesh."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

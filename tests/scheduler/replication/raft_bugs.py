@@ -1,7 +1,5 @@
 """Planted bugs in Raft's safety, which the search of all states must find."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """A simulated Raft group for one job, on a network that drops, duplicates and delays messages."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Collection
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Starts a job on a simulated Raft group, proposes rows and runs the job to its end."""
 
-from __future__ import annotations
-
 from meshd.scheduler.replication.state import END_KEY
 from protocols.types import HOUR
 from tests.scheduler.replication.raft_cluster import RaftCluster

@@ -1,7 +1,5 @@
 """One Raft member with a disk, and the messages that tests hand to it one at a time."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from typing import Any

@@ -6,8 +6,6 @@ between two exchanges. A member's reaction to an event is computed only once, so
 whole group is a few integers.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator
 from copy import copy, deepcopy

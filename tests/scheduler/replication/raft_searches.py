@@ -7,8 +7,6 @@ learners, joint consensus, states in several parts, a register with slow blobs a
 a handover, and sleep.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -4,8 +4,6 @@ Sections are those of the extended paper (Ongaro and Ousterhout 2014), or of Ong
 where it is named. Rules without a section are meshd's own (docs/design/replication.md).
 """
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.replication.state import StateVersion

@@ -1,7 +1,5 @@
 """Tests that Raft's timers leave software its real time when the mission clock runs fast."""
 
-from __future__ import annotations
-
 from meshd.base.waits import Pace
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS, RETRY_NS
 from meshd.scheduler.replication.raft import ELECTION_TIMEOUT_NS, STAGGER_NS, RaftNode

@@ -1,7 +1,5 @@
 """Tests on whole nodes that a service whose record takes many messages survives its guardians."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.replication import state

@@ -1,7 +1,5 @@
 """Tests that the members of a Raft group agree and lose no committed row, whatever fails."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.replication.leader import LEADER_HEARTBEAT_NS

@@ -1,7 +1,5 @@
 """Tests that no state of a small Raft group is unsafe, and that the search finds planted bugs."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.scheduler.replication.raft_bugs import BUGS

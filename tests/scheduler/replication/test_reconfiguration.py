@@ -1,7 +1,5 @@
 """Tests that a Raft group elects a leader and replaces lost members while it has a quorum."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

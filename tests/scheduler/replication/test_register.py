@@ -1,7 +1,5 @@
 """Tests of the replaceable rows of a Raft group, and of the blobs that they name."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.replication.leader import PROBES_MAX

@@ -5,8 +5,6 @@ the extended paper (Ongaro and Ousterhout 2014). Rules without a section are mes
 (docs/design/replication.md).
 """
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion

@@ -1,7 +1,5 @@
 """Tests that idle Raft groups sleep, and that no known hazard of sleep delays or misleads them."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.cluster.directory import Directory

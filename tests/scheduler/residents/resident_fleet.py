@@ -1,7 +1,5 @@
 """A simulated station "a" with two nodes "b" and "c", for the tests of resident programs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """No node but a program's present origin can run a command beside it, or borrow that right."""
 
-from __future__ import annotations
-
 from dataclasses import replace as with_fields
 
 import pytest

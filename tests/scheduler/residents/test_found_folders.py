@@ -1,7 +1,5 @@
 """A restored node gives a resident program the folder that it got after the backup."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core.folder_owner import FolderOwner

@@ -1,7 +1,5 @@
 """Time in which a daemon did not run neither proves a version nor fails it."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocols.types import SECOND

@@ -1,7 +1,5 @@
 """An origin's history of versions, across restarts, restores, a full store and release 0.9.0."""
 
-from __future__ import annotations
-
 from meshd.core import OwnerKind
 from meshd.core.residents import RemoveResident, StopResident
 from meshd.network.blobs.pins import PinSet

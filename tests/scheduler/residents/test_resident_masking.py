@@ -1,7 +1,5 @@
 """The masking of secrets, and the reason for a rollback, on nodes and in reports."""
 
-from __future__ import annotations
-
 import html
 import json
 import random

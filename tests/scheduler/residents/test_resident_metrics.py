@@ -1,7 +1,5 @@
 """A program's metrics reach its origin in reports, cost no writes, and end with their process."""
 
-from __future__ import annotations
-
 import math
 
 import msgspec

@@ -1,7 +1,5 @@
 """Resident programs on simulated nodes: supervision, updates, stops and lost state."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes are taken out of a resident program, and other origins take programs over."""
 
-from __future__ import annotations
-
 from dataclasses import replace as with_fields
 
 import pytest

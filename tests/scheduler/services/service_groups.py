@@ -1,7 +1,5 @@
 """Helpers that start a service with guardians in a simulated world, and look at its group."""
 
-from __future__ import annotations
-
 from msgspec import msgpack
 
 from meshd.core import ServiceWanted

@@ -1,7 +1,5 @@
 """Tests that a batch of requests respects the limits on arguments, time and answers."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.services.batch_size import (

@@ -1,7 +1,5 @@
 """Tests that a service with guardians survives the loss of any minority of them."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

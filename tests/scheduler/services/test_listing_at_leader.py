@@ -1,7 +1,5 @@
 """A leader whose group sleeps lists its state as current only after a quorum has confirmed it."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

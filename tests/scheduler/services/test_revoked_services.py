@@ -1,7 +1,5 @@
 """A node that learns of its own revocation cancels its services."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import RecordsLoaded

@@ -1,7 +1,5 @@
 """A service that starts from a saved state knows the requests which that state includes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path

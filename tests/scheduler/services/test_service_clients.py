@@ -1,7 +1,5 @@
 """Tests of the simulated clients of services with guardians, and of the swarm's seeds with them."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.fuzz.generator import generate_scenario

@@ -1,7 +1,5 @@
 """Tests of the ids, answers and programs in the replicated record of a service."""
 
-from __future__ import annotations
-
 import dataclasses
 from functools import cache
 

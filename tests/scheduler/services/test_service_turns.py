@@ -1,7 +1,5 @@
 """Tests that a run's count of service turns survives the loss of nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.sim.script_bodies import run

@@ -1,7 +1,5 @@
 """Tests of services on a simulated ring of twelve satellites that passes over London."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests that small states travel in the rows of a service's record, and become blobs in time."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the rules that blame a request for a failed turn."""
 
-from __future__ import annotations
-
 from signal import SIGABRT, SIGKILL, SIGSEGV, SIGTERM
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of rejections, answers, busy nodes and updates, on a service without guardians."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

@@ -1,7 +1,5 @@
 """The answers of a turn reach its coordinator together with the state of the same run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

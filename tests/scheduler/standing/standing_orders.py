@@ -1,7 +1,5 @@
 """A simulated satellite that has received a standing job and is out of contact."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core import StandingJobWanted

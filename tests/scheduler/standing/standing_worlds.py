@@ -1,7 +1,5 @@
 """A simulated station and satellite with a standing job, for the tests of standing jobs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

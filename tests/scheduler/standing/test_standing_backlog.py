@@ -1,7 +1,5 @@
 """A standing job that can take no more files has them refused, and keeps all that it has."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import FileRemoved, JobForgotten, RecordsLoaded

@@ -1,7 +1,5 @@
 """Tests that a standing job's member sends no needless reports."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.core import Event, PayloadArrived

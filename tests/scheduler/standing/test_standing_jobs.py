@@ -1,7 +1,5 @@
 """Standing jobs under the simulator: one station, and satellites that see it for minutes."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 

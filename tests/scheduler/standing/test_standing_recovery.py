@@ -1,7 +1,5 @@
 """Only a removal deletes results: an origin takes back the standing jobs that it has lost."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec import msgpack
 

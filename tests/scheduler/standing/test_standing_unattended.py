@@ -1,7 +1,5 @@
 """Standing jobs with nobody on board: full stores, damage, new programs, removal and retention."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from typing import Any

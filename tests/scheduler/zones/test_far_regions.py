@@ -1,7 +1,5 @@
 """Jobs that cannot be split, in a region beyond the reach of gossip, under both geometries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 from typing import Any

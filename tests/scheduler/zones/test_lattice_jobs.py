@@ -1,7 +1,5 @@
 """Jobs in a lattice that lose a far sink, or that are bound to a region or to sunlight."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Jobs that are split by their work, among whole nodes of a small lattice."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import msgspec

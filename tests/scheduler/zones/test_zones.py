@@ -1,7 +1,5 @@
 """Roll calls and child jobs among whole nodes of a small lattice, with every invariant checked."""
 
-from __future__ import annotations
-
 import msgspec
 import numpy as np
 import pytest

@@ -1,7 +1,5 @@
 """Simulated lattices with roll calls, and functions that submit and check their split jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cache
 

@@ -1,7 +1,5 @@
 """Runs the demo of `make run` in simulated time, and collects what its daemons recorded."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Small resident programs of ordinary Python, each with the outcome that it has on a daemon."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from textwrap import dedent
 

@@ -1,7 +1,5 @@
 """A project is applied to a simulated fleet without lasers, edited, pruned and reverted."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

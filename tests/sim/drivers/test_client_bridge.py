@@ -1,7 +1,5 @@
 """The connections, clock and threads of clients on simulated nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A client knows its node's position and contacts, its folder, and the fate of its letters."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.client import Mesh, MeshError

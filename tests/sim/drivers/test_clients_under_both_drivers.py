@@ -4,8 +4,6 @@ The tests share one mesh for each driver. Each names the methods that it covers,
 calls them.
 """
 
-from __future__ import annotations
-
 import inspect
 import random
 from collections.abc import Iterator

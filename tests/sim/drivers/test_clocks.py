@@ -1,7 +1,5 @@
 """Tests that `SimClock` is exact and deterministic, and does not advance while work is running."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Tests that the daemons of the main demo never wait for the compiler."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

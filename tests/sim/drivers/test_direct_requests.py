@@ -1,7 +1,5 @@
 """A client and a handler see the same of a direct request as of HTTP on a socket."""
 
-from __future__ import annotations
-
 import socket
 from http.client import HTTPConnection
 from random import Random

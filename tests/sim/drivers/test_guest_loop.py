@@ -1,7 +1,5 @@
 """The simulator's trio loop has no periodic step, and still notices what happens outside it."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The daemon's handlers on a simulated node: its routes, its disk and its restarts."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """A simulated node does not begin a change whose client has given up."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the pipe protocol between the `real` driver's controller and its daemon processes."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import msgspec

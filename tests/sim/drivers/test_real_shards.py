@@ -1,7 +1,5 @@
 """Tests the programs of clients on simulated nodes: their results, their time and their faults."""
 
-from __future__ import annotations
-
 import io
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests of a `Simulation` of real daemons: clients, time between calls, refusals and cleanup."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Tests of the `real` driver: parity, faults, errors, and cleanup of processes and folders."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Clients take nodes out of a resident program, and take it over, on simulated nodes."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 
 import pytest

@@ -1,7 +1,5 @@
 """A simulated resident program is refused the files and the network that a satellite would lack."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests the demo of `make run` in simulated time, with 72 complete daemons and real workers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

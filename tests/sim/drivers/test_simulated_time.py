@@ -1,7 +1,5 @@
 """Tests of the `full` driver, which runs complete daemons in simulated time."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from itertools import count
 from pathlib import Path

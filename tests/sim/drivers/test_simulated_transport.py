@@ -1,7 +1,5 @@
 """Tests of the simulated TCP transport: delay, rate, partitions, loss and in-order delivery."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

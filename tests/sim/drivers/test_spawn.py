@@ -1,7 +1,5 @@
 """Tests of `Simulation.spawn`: results, crashes, errors, refusals, Ctrl-C and cleanup."""
 
-from __future__ import annotations
-
 import pickle
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Tests of the history checker on hand-written histories, each good or bad in one way."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Tests of the histories that the simulator records, and of `meshsim history`."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner

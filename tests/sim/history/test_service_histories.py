@@ -1,7 +1,5 @@
 """Tests of the linearizability check of services, on histories that are good or bad in one way."""
 
-from __future__ import annotations
-
 import pytest
 
 from sim.history.checker import check_history

@@ -1,7 +1,5 @@
 """Tests a standing job in a scenario that also has a recovery check and a history."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

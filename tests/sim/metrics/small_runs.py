@@ -1,7 +1,5 @@
 """Runs of small meshes, whose metrics can be worked out by hand."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A run's summary names congestion and its links, and every mode measures the same queues."""
 
-from __future__ import annotations
-
 import pytest
 from pytest import approx
 

@@ -1,7 +1,5 @@
 """The share of jobs that are on time, and the counts of the others, worked out by hand."""
 
-from __future__ import annotations
-
 from math import isnan
 
 from meshd.core import Note, ReportJob

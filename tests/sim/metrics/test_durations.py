@@ -1,7 +1,5 @@
 """Percentiles that include failed and unfinished items, against SciPy, NumPy and by hand."""
 
-from __future__ import annotations
-
 import math
 import random
 

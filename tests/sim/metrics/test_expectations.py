@@ -1,7 +1,5 @@
 """How failed and unfinished items show in verdicts, in the summary and in a run's folder."""
 
-from __future__ import annotations
-
 import json
 from math import inf
 from pathlib import Path

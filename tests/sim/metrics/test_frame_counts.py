@@ -1,7 +1,5 @@
 """The counts of data, signalling and loops, against the trace and against counts by hand."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import isnan
 from pathlib import Path

@@ -4,8 +4,6 @@ The authority for nodes is the census that the drivers of daemons take, and for 
 `FullTraffic`, which reads all links that ever existed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

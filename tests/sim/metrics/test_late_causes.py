@@ -1,7 +1,5 @@
 """If one resource is starved at a time, its cause is named for nine misses in ten."""
 
-from __future__ import annotations
-
 import pytest
 
 from meshd.scheduler.jobs.lateness import LateCause

@@ -5,8 +5,6 @@ payload of 60,000 bytes occupies a link for 48 µs, to within 0.5 %. The tests o
 check the metrics of batteries and temperatures.
 """
 
-from __future__ import annotations
-
 from math import inf, nan
 from typing import Any, NamedTuple
 

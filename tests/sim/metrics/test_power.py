@@ -1,7 +1,5 @@
 """The power metrics of runs, and the state in which satellites start, by hand calculation."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

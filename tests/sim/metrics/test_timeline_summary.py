@@ -1,7 +1,5 @@
 """The rows in which the summary of a run shows its timeline."""
 
-from __future__ import annotations
-
 import msgspec
 
 from sim.outcomes.result import LINK_ROWS_MAX, _timeline_rows

@@ -3,8 +3,6 @@
 `python -m tests.sim.modes.drawn_traffic 0 200` compares the modes for the seeds 0 to 199.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from random import Random

@@ -3,8 +3,6 @@
 A job's status, error code and number of replaced shards must be the same.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from random import Random
 from typing import Any

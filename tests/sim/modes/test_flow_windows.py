@@ -1,7 +1,5 @@
 """Tests that memory limits flows as it limits packets, and that a run says when it does."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import pairwise, product

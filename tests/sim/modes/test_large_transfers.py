@@ -1,7 +1,5 @@
 """Tests of transfers that move as flows. Each expected time is a size divided by a rate."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests that the fast modes give each packet the same outcome and timing as the `full` mode."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

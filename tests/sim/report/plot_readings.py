@@ -1,7 +1,5 @@
 """Simulates a run, draws its plots and report, and reads values back from them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from html import unescape

@@ -1,7 +1,5 @@
 """Tests that sweeps and runs lose no results on a cluster, and count every finished run."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests confidence intervals against SciPy, hand calculations and simulations of their coverage."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from math import inf, log, nan

@@ -1,7 +1,5 @@
 """Tests that sweeps, tables and figures count what failed, crashed or did not finish."""
 
-from __future__ import annotations
-
 import csv
 import json
 import shutil

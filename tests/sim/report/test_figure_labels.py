@@ -1,7 +1,5 @@
 """The labels that a user gives to a publication figure."""
 
-from __future__ import annotations
-
 import html
 import re
 from math import inf

@@ -1,7 +1,5 @@
 """The figure of the causes of late jobs, and of the resources behind them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

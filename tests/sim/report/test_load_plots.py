@@ -1,7 +1,5 @@
 """The plots and the texts with which a run's report shows load and congestion."""
 
-from __future__ import annotations
-
 from math import nan
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The overview figure, which a script composes with `mesh.plot` and `mesh.mark`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

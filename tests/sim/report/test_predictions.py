@@ -5,8 +5,6 @@ out here, and lets light travel in straight lines. Transmission time is computed
 the run's own trace.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the log of spawned programs: its bounds, its file, and its timeline in the report."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

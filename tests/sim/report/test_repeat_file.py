@@ -1,7 +1,5 @@
 """Tests that a run's folder repeats the run after the scenario's own files are gone."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the metrics, tables and report in a run's folder all agree with its outcome."""
 
-from __future__ import annotations
-
 import csv
 import json
 import re

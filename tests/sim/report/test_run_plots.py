@@ -1,7 +1,5 @@
 """Tests that each plot of a run, and its report's verdict, show values worked out by hand."""
 
-from __future__ import annotations
-
 from math import nan
 from pathlib import Path
 from typing import Any

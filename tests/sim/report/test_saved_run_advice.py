@@ -1,7 +1,5 @@
 """Tests that the advice which `meshsim` gives about a saved run does not lead to another error."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that `meshsim size` finds the first fleet that passes, and that its shortcuts are sound."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """The picture of a search for the smallest fleet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

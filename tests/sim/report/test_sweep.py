@@ -1,7 +1,5 @@
 """Tests that a sweep gives the same results when it is interrupted, resumed or distributed."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

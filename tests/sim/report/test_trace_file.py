@@ -1,7 +1,5 @@
 """Tests that a trace file holds exactly the hashed bytes, and that damage to it is detected."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import json

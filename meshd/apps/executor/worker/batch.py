@@ -1,7 +1,5 @@
 """Runs one shard of a `Job(function=..., items=...)`: applies the function to a batch of items."""
 
-from __future__ import annotations
-
 import io
 import os
 import pickle

@@ -5,8 +5,6 @@ own object in the same place, and refills that one if it can, so that everything
 sees the change. Otherwise it loads a copy, and then whatever refers to the object differs too.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys

@@ -3,8 +3,6 @@
 `meshd/client/dask_shuffle.py` is the caller's side, and explains the method.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import io

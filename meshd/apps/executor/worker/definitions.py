@@ -4,8 +4,6 @@ A class or function that travels by value has a token, so a process builds it on
 Only a call may change one that exists. A result or a stored value defines what is missing.
 """
 
-from __future__ import annotations
-
 import builtins
 import copyreg
 import enum

@@ -1,7 +1,5 @@
 """Keeps a call from computing with a default where its caller has an environment variable."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple

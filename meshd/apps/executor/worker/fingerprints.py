@@ -5,8 +5,6 @@ on the folders from which a process works. An object that cannot be pickled coun
 by what is known of its state.
 """
 
-from __future__ import annotations
-
 import enum
 import gc
 import itertools

@@ -5,8 +5,6 @@ its last known state after each call. An audit hook (PEP 578) adds how Python co
 which tells a file that replaces the caller's from one that continues it.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import stat

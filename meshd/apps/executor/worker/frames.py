@@ -4,8 +4,6 @@ Unless its kind says otherwise, a payload is a pickled tuple of built-in types. 
 pickled separately inside it, so that one that cannot be loaded fails only its own call.
 """
 
-from __future__ import annotations
-
 import pickle
 import struct
 from collections.abc import Callable

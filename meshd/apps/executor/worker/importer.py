@@ -4,8 +4,6 @@ A package is copied whole, into a temporary folder, when it is first imported. P
 load it from there, so `pkgutil`, `importlib.resources` and paths built from `__file__` all work.
 """
 
-from __future__ import annotations
-
 import errno
 import importlib.abc
 import importlib.util

@@ -1,7 +1,5 @@
 """Holds the results that replace the futures among a call's arguments."""
 
-from __future__ import annotations
-
 from typing import Any
 
 RESULTS: list[Any] = []

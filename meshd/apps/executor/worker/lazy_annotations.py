@@ -4,8 +4,6 @@ The function that computes a class's annotations holds the whole namespace of th
 use names that exist only under `TYPE_CHECKING`, and the annotations then travel as strings.
 """
 
-from __future__ import annotations
-
 from annotationlib import Format, get_annotations
 from types import FunctionType
 from typing import Any

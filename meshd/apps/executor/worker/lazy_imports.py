@@ -1,7 +1,5 @@
 """Performs the lazy imports (PEP 810) that a function uses, since they cannot be pickled."""
 
-from __future__ import annotations
-
 import pkgutil
 import sys
 import types

@@ -1,7 +1,5 @@
 """Halves the time in which a worker loads its program, which is a zip archive of source files."""
 
-from __future__ import annotations
-
 import sys
 from zipimport import zipimporter
 

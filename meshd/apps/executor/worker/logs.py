@@ -1,7 +1,5 @@
 """Forwards the records that calls log to the caller, whose handlers then write them."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

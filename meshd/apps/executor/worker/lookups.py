@@ -4,8 +4,6 @@ Code that finds nothing often goes on with a default or an empty list. Only the 
 whether it would have found more, so each such lookup is reported to it.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

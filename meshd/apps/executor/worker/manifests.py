@@ -1,7 +1,5 @@
 """The records with which a caller describes the variables of its modules to a worker."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, NamedTuple, NoReturn, Protocol, TypeAlias
 

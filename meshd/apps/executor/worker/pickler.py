@@ -4,8 +4,6 @@ cloudpickle assigns a class's attributes and a function's globals whenever it lo
 the constructors of classes, enums and exceptions again. This pickler replaces those reducers.
 """
 
-from __future__ import annotations
-
 import abc
 import copyreg
 import dataclasses

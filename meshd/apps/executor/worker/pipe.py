@@ -1,7 +1,5 @@
 """The worker's end of the pipe to its caller, and the forwarding of what calls print."""
 
-from __future__ import annotations
-
 import fcntl
 import io
 import os

@@ -5,8 +5,6 @@ default arguments and closure cells, and the values of its context variables. `p
 definitions by name, so their state would otherwise stay behind.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 import threading

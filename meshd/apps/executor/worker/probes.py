@@ -1,7 +1,5 @@
 """Notices when the user's code asks whether a path exists, for which Python has no audit event."""
 
-from __future__ import annotations
-
 import functools
 import genericpath
 import os

@@ -3,8 +3,6 @@
 This runs on the caller's machine, and changes no variable.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

@@ -1,7 +1,5 @@
 """Asks an executor's caller for the variables of its modules."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Collection

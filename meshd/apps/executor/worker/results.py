@@ -1,7 +1,5 @@
 """Serializes what a call returns or raises."""
 
-from __future__ import annotations
-
 import errno
 import io
 import pickle

@@ -1,7 +1,5 @@
 """Reads the process-wide settings that a forked worker inherits, and applies them on a worker."""
 
-from __future__ import annotations
-
 import gc
 import locale
 import os

@@ -4,8 +4,6 @@ An object has a *shape* if an empty one like it can be built, and its contents r
 Classes are named as "numpy.Generator", so that no library has to be imported.
 """
 
-from __future__ import annotations
-
 import enum
 import weakref
 from collections import Counter, OrderedDict, defaultdict, deque

@@ -1,7 +1,5 @@
 """Finds what calls write to their copies of the caller's memory-mapped and shared arrays."""
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Callable, Iterator

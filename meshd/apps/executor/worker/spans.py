@@ -5,8 +5,6 @@ them. The caller or the worker may split it anywhere, so each of its calls can s
 moved or retried alone. A chunk is what `chunksize` asks for: one call that is never split.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import pickle

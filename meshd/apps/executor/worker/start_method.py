@@ -1,7 +1,5 @@
 """Lets the processes of `multiprocessing` find the functions of the caller's script."""
 
-from __future__ import annotations
-
 
 def fork_by_default() -> None:
     """Make `fork` the default start method if `forkserver` is, which lacks this `__main__`."""

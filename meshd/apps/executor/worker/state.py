@@ -1,7 +1,5 @@
 """Keeps state between calls: stored values, and the globals and classes of the caller's script."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Interrupts the running call with `KeyboardInterrupt` when the caller stops it."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import traceback

@@ -4,8 +4,6 @@ Caches do not count: hidden files that a library writes in the home folder, what
 the temporary folder, and whatever `tempfile` has named.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import tempfile

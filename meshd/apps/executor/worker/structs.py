@@ -1,7 +1,5 @@
 """Describes a `msgspec.Struct` of the script, whose metaclass needs its fields at its creation."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

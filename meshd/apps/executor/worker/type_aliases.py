@@ -4,8 +4,6 @@ An alias evaluates its value on first use. It can therefore be built empty and f
 which lets the value refer to the alias itself and to its type parameters.
 """
 
-from __future__ import annotations
-
 import typing
 from annotationlib import Format, call_evaluate_function
 from types import SimpleNamespace

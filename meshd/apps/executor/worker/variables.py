@@ -6,8 +6,6 @@ does, as in `DEVICE = best_device()`. The worker keeps such a value if a fresh i
 caller's machine shows that the caller has not changed it.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A client's bounded first-in, first-out queue for the responses of one language model."""
 
-from __future__ import annotations
-
 from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX
 from protocols.errors import MeshError
 

@@ -8,8 +8,6 @@ keeps serving until its successor has loaded the model. With a radius, `proximit
 choice to near satellites.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from typing import Literal, NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """Counters of the requests that one daemon has made to a language or embedding model."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ A client chooses from the directory (the list of replicas that the model's contr
 its own clock, so the choice costs no network round trip.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import TypeAlias
 

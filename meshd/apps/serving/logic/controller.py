@@ -7,8 +7,6 @@ announces each handover in advance. Inference requests go directly from clients 
 All times are mission time. Intervals that wait for software are stretched by `pace`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from dataclasses import dataclass

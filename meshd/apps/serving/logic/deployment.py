@@ -1,7 +1,5 @@
 """The desired state of a served model, which its controller and standbys store."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

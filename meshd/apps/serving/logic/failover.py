@@ -9,8 +9,6 @@ may therefore have a controller. Every change starts a new *term*, and the highe
 the sides meet. Stopping a model creates a tombstone, which wins against every other term.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -5,8 +5,6 @@ failure or a handover. Responses are delivered once and in the order of the fram
 nanoseconds of real time.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Mapping
 from dataclasses import dataclass

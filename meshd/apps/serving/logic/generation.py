@@ -7,8 +7,6 @@ duplicating a token. A stage whose KV cache lacks earlier tokens reports how man
 client replays the rest.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections import Counter

@@ -3,8 +3,6 @@
 A grammar describes every acceptable response to a request that has a JSON schema or tools.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

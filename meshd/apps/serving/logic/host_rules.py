@@ -1,7 +1,5 @@
 """Decide which nodes may host a model's replicas, with the checks that place the shards of jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 

@@ -4,8 +4,6 @@ The tensors themselves are in the worker process. This table decides which respo
 and which caches of finished responses stay available as prefixes for later requests.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.serve import CachedPrefix

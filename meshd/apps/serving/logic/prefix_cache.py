@@ -4,8 +4,6 @@ The index is only a hint. A stage that has evicted a cache reports a cache miss,
 replays the tokens as it does after a failover.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import takewhile
 from typing import NamedTuple

@@ -5,8 +5,6 @@ tends to be the highest, and may be several laser links away. So the choice is n
 satellites to which the point has a direct link, if there are any.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Per-client rate limiting of the requests to a replica, with token buckets."""
 
-from __future__ import annotations
-
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 BUCKETS_MAX = 4_096

@@ -1,7 +1,5 @@
 """Round-robin scheduling with priority for sparse flows, as in FQ-CoDel, for a replica's queue."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable
 

@@ -5,8 +5,6 @@ revoked. Every node that learns of the end stores a tombstone. It never again co
 uses that model, and it passes the tombstone to any node that still does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

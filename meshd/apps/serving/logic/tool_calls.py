@@ -4,8 +4,6 @@ A model writes a call as a JSON object with the tool's name and arguments, usual
 tags differ between models, so they are read from what the chat template makes of a sample call.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -5,8 +5,6 @@ beside the one that answers, and clients hear of it only when it is ready. If it
 it is rolled back. Only the model's origin orders versions, and the controller decides their fate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from msgspec import UNSET

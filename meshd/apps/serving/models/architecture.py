@@ -4,8 +4,6 @@ Keys and their defaults are those of transformers 5. Each key that changes the a
 a field of `DecoderConfig` or refused by name.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeAlias
 

@@ -3,8 +3,6 @@
 A checkpoint is a folder with `config.json`, weights in safetensors files, and a tokenizer.
 """
 
-from __future__ import annotations
-
 import glob
 import math
 import re

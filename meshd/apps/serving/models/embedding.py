@@ -1,7 +1,5 @@
 """Recognise, download and package embedding models: an exported transformer and its tokenizer."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

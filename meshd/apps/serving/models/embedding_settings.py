@@ -3,8 +3,6 @@
 A setting that would change the vectors is either applied or refused by name.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath

@@ -1,7 +1,5 @@
 """Read the JSON files of a model's folder, and report what is wrong with them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

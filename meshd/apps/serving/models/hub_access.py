@@ -1,7 +1,5 @@
 """Access to the Hugging Face Hub, with its failures reported as meshd's errors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

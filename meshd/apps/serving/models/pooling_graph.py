@@ -4,8 +4,6 @@ A replica then returns one vector instead of one for each token, and needs no co
 embeddings. The operators used here have the same form in every opset that onnxruntime runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

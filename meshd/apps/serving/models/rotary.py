@@ -1,7 +1,5 @@
 """The rotary position embedding (RoPE) of a language model, with the ways of scaling it."""
 
-from __future__ import annotations
-
 import math
 from typing import Annotated, TypeAlias
 

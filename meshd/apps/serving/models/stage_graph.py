@@ -10,8 +10,6 @@ The matrices are written piece by piece to a separate file of external data, so 
 whole in memory here. onnxruntime maps that file, and reads only the embeddings that it looks up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, BinaryIO
 

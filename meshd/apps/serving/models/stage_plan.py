@@ -1,7 +1,5 @@
 """Divide a language model's layers into pipeline stages of similar size in bytes."""
 
-from __future__ import annotations
-
 import math
 from itertools import accumulate, pairwise
 from typing import NamedTuple

@@ -5,8 +5,6 @@ transformers' tokenizer classes keep only its vocabulary and merges. The result 
 `tokenizer.json` that includes all of this, so that every daemon can load it as it is.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Read what a model needs to turn messages into tokens, and its defaults for generating text."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Annotated, Any

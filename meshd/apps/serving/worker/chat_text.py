@@ -3,8 +3,6 @@
 A model's chat template is untrusted code, so it is rendered in Jinja's sandbox.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Mapping, Sequence

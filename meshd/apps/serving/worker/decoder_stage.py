@@ -5,8 +5,6 @@ buffer that onnxruntime updates in place. Its rows, one per token, can be copied
 into the cache of a standby replica.
 """
 
-from __future__ import annotations
-
 import time
 import zlib
 from typing import Any

@@ -5,8 +5,6 @@ for each token, with which its graph pools the token embeddings
 (`meshd/apps/serving/models/pooling_graph.py`).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Literal, TypeAlias
 

@@ -3,8 +3,6 @@
 A frame is the set of input tensors of one inference request.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -5,8 +5,6 @@ data]`, with the dtype in NumPy's notation (`<f4`) and the data in C order. The 
 the model's only input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Constrained decoding with llguidance: computes which tokens a grammar allows next."""
 
-from __future__ import annotations
-
 import json
 import re
 import zlib

@@ -4,8 +4,6 @@ onnxruntime finds some faults of a graph only when it runs. A failure is held ag
 if the made-up inputs cannot be its cause, so that no model is refused that answers real frames.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

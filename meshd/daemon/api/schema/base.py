@@ -1,7 +1,5 @@
 """The types that the control API's records share: aliases, the error body and base requests."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """Records of the control API for storing, pinning and fetching blobs."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

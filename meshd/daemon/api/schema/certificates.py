@@ -1,7 +1,5 @@
 """The records of the requests that list and renew the certificates of nodes."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

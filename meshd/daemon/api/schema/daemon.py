@@ -1,7 +1,5 @@
 """Records of the control API that describe or control the daemon itself."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

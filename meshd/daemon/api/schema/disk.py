@@ -1,7 +1,5 @@
 """Records of the control API for the disk space that a daemon's home takes."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

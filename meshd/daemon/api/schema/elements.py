@@ -1,7 +1,5 @@
 """The records of `/v1/elements`: updates of orbital elements, and versions of the sky."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

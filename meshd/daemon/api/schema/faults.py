@@ -1,7 +1,5 @@
 """Records of the control API for the faults that are injected into an emulated mesh."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """Records of the control API that describe the problems of the nodes of a mesh."""
 
-from __future__ import annotations
-
 import msgspec
 
 

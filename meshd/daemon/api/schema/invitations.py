@@ -1,7 +1,5 @@
 """Records of the control API with which an operator's command waits for a new node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.daemon.api.schema.base import Request

@@ -1,7 +1,5 @@
 """The records in which the API reports the runs of a job's unfinished shards."""
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -1,7 +1,5 @@
 """Records of the control API for sending and reading letters (durable messages)."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """Records of the control API for links, known nodes, pings and bootstrap addresses."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Records of the control API for planned outages."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

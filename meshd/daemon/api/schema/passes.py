@@ -1,7 +1,5 @@
 """The request and response records of `/v1/passes`, which reads a daemon's record of passes."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

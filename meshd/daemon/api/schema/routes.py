@@ -1,7 +1,5 @@
 """Records of the control API for contacts, routes, regions and updates of orbital elements."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import UNSET, UnsetType
 

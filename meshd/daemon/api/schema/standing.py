@@ -1,7 +1,5 @@
 """Records of the control API for standing jobs, which run on each new file of some nodes."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The request and response records of `/v1/usage`, which reads a daemon's usage ledger."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The records of the control API for the zone summaries of a lattice."""
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.daemon.api.schema.base import Request

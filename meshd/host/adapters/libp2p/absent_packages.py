@@ -4,8 +4,6 @@ Only a package that is not installed gets a stub, and only py-libp2p sees it. me
 and needs coincurve only to verify the signature of a client whose key is of the type secp256k1.
 """
 
-from __future__ import annotations
-
 import sys
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import find_spec

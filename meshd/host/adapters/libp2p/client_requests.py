@@ -5,8 +5,6 @@ limited in number and duration, and every refusal carries an error code. Like `s
 module does not import libp2p.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator

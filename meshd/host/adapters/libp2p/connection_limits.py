@@ -1,7 +1,5 @@
 """Finds idle libp2p connections, and limits the number of connections per peer."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

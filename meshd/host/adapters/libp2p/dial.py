@@ -1,7 +1,5 @@
 """Opens and closes libp2p connections, and maps dial failures to meshd's error codes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any

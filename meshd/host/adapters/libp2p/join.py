@@ -1,7 +1,5 @@
 """Sends a new node's request for a certificate to a daemon, before the node itself has started."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import trio

@@ -1,7 +1,5 @@
 """Emulates distance by delaying received frames for the propagation time of their link."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 

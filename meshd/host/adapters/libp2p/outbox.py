@@ -1,7 +1,5 @@
 """The send queue of one link, which orders frames by priority and packs them into writes."""
 
-from __future__ import annotations
-
 from meshd.base.send_queue import SendQueue
 from protocols.frame import FRAME_BYTES_MAX, LENGTH_BYTES, RUN_FRAME_BYTES_MAX, length_prefix
 from protocols.priority import Priority

@@ -5,8 +5,6 @@ In trio, every lock costs an iteration of the event loop. Here, one read decrypt
 that have arrived, and a write goes to the socket without yielding.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Imports py-libp2p without its unused dependencies, saving 18 MB and a sixth of startup time."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from importlib.abc import Loader, MetaPathFinder

@@ -4,8 +4,6 @@ This module limits the queues, batches small frames into larger writes, and can 
 and bandwidth. It does not import libp2p: any `DirectStream` will do.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable

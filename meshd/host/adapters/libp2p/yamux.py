@@ -4,8 +4,6 @@ One task, the pump, reads the socket, decrypts, and hands each stream its data. 
 that of the yamux specification, `/yamux/1.0.0`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """One yamux stream: its flow control in both directions, its unread data and its closing."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The file in which a turn of a service may write one answer for each of its requests."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads .npy and .npz files without unpickling, and writes .npz files deterministically."""
 
-from __future__ import annotations
-
 import io
 import math
 import tokenize

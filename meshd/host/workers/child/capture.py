@@ -6,8 +6,6 @@ is always a pipe, and stdout is a pipe if the command is seen to redirect to it 
 stdout is a file, and inotify(7) reveals whether two writers may have overwritten each other.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -5,8 +5,6 @@ the same job and nothing about them has changed, and otherwise they are deleted 
 Contents are compared too, because a write through a memory map need not change a file's times.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

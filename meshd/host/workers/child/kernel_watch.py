@@ -5,8 +5,6 @@ any of its processes has ended at about that time, and a refused task harms ever
 RLIMIT_NPROC has no counter, so a shard is harmed if its user is seen near that limit.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """An LRU cache that keeps models loaded between shards, bounded by count and by size."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 MODELS_MAX = 4

@@ -1,7 +1,5 @@
 """Loads and runs ONNX models deterministically, on one CPU thread or on an accelerator."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import redirect_stdout, suppress

@@ -1,7 +1,5 @@
 """Imports onnxruntime with its telemetry turned off. No other module imports it directly."""
 
-from __future__ import annotations
-
 from meshd.base.distribution import has_runtime, missing_runtime
 from meshd.base.telemetry import disable_telemetry
 

@@ -1,7 +1,5 @@
 """Packs the files that a program has left in `out/`, other than its result and its checkpoint."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

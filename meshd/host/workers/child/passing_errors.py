@@ -1,7 +1,5 @@
 """Tells the machine's passing errors from the faults of a shard's program or input."""
 
-from __future__ import annotations
-
 import errno
 
 from meshd.core.shortage import MEMORY_SHORTAGE, TASK_SHORTAGE, Shortage

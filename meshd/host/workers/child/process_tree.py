@@ -1,7 +1,5 @@
 """Finds the descendants of a worker, and measures the memory and the files that they hold."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

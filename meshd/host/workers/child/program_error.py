@@ -1,7 +1,5 @@
 """The error of a program that has run, with the facts that a service needs to assign blame."""
 
-from __future__ import annotations
-
 from protocols.errors import MeshError
 from protocols.job import TurnFault
 

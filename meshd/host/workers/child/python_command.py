@@ -1,7 +1,5 @@
 """Opens the pipe of a command that is an executor's worker."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from typing import BinaryIO

@@ -1,7 +1,5 @@
 """Manages the folder in which a command or WebAssembly shard runs: its inputs and results."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

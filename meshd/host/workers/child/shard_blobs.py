@@ -1,7 +1,5 @@
 """Gives a worker a shard's blobs as files, reassembling large files from their parts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from io import BytesIO

@@ -3,8 +3,6 @@
 `protocols/sketch.py` defines sketches and the comparison.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 

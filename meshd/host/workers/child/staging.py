@@ -1,7 +1,5 @@
 """Runs a shard in a confined worker, which can write only to its own folder."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

@@ -10,8 +10,6 @@ NaNs are canonicalised, so the output is identical on every CPU unless the modul
 random numbers.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ The first argument is "fuel" or "plain". The others are the open file descriptor
 parts. See `meshd/host/workers/compiled_modules.py`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

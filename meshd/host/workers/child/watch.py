@@ -5,8 +5,6 @@ would make one write or one allocation fail instead. A shell script carries on a
 with exit code 0 and half of its answer. A command is sampled only while it uses CPU time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -3,8 +3,6 @@
 A program's errors arrive as text, so the advice is a guess. It decides nothing.
 """
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -3,8 +3,6 @@
 The daemon is not confined. If it followed a link, a job could make it read or empty any file.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -5,8 +5,6 @@ current run may use that path, the broker replies with an open descriptor. Files
 time, so a shard can have more blobs than a process may have descriptors.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -11,8 +11,6 @@ image has at that path, so no symbolic link of the image can redirect a mount.
 Nothing may be imported after `pivot_root`, because the module would come from the image.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

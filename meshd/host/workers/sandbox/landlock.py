@@ -4,8 +4,6 @@ A process under any Landlock ruleset also cannot trace processes outside it, or 
 in /proc, such as /proc/PID/root and /proc/PID/fd.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import struct

@@ -4,8 +4,6 @@ A process can enter a user namespace only while it has one thread, and Landlock 
 threads that start later. Libraries start threads as they load, so the confinement comes first.
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 

@@ -4,8 +4,6 @@ Landlock does not confine these calls. The worker opens the file that a call nam
 open file is, and changes that same open file, so the command cannot swap it in between.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The root is a tmpfs, on which the machine's folders appear as bind mounts. A hid
 one of those is covered with an empty tmpfs. See mount_namespaces(7) and user_namespaces(7).
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -4,8 +4,6 @@ See seccomp_unotify(2). The caller's other threads can change its memory and its
 time. Each argument is therefore copied once, and the answer rests on the copy alone.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Opens the daemon's files from a worker, through the broker if the worker is confined."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

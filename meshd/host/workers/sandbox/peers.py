@@ -1,7 +1,5 @@
 """Finds out whether the client of a Unix socket is a worker or one of a worker's descendants."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

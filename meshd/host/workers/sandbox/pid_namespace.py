@@ -8,8 +8,6 @@ kernel kills all other processes of the namespace. A command is not init itself,
 ignores the signals for which it has no handler.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -10,8 +10,6 @@ The workers that run ONNX and WebAssembly get no shares and no sockets, unless t
 A command with a container image sees that image in place of the machine's files, at every level.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -7,8 +7,6 @@ All of /usr takes seconds to search, and holds public packages. The search there
 folders of settings, and the upper levels of those in which an administrator installs software.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import struct

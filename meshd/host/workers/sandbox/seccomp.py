@@ -9,8 +9,6 @@ A filter cannot read a path, so inotify and fanotify are then absent for all fol
 no rule, because it takes an open folder, which Landlock does check.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

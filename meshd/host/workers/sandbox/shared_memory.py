@@ -7,8 +7,6 @@ files (memfd_create(2)), which vanish with the run.
 Calls on any other path are left to the kernel. That grants nothing: Landlock checks them as usual.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

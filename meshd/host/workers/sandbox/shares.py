@@ -1,7 +1,5 @@
 """The folders and devices that the setting `share` gives a node's programs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

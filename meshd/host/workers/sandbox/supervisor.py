@@ -5,8 +5,6 @@ checks an argument and then lets the command's own call through, because the com
 the argument in between. It leaves a call to the kernel only if that is safe with any arguments.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

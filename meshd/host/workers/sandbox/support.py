@@ -1,7 +1,5 @@
 """Finds out which mechanisms of the sandbox work on this machine, by trying them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

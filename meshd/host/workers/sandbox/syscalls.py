@@ -1,7 +1,5 @@
 """Calls the Linux functions of the sandbox that Python does not wrap."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

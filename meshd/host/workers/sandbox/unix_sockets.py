@@ -6,8 +6,6 @@ end of a closed pair, which `bind` and `connect` replace with a listening or a c
 Calls with any other address can thus be left to the kernel, whatever the command changes meanwhile.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

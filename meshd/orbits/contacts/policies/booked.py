@@ -1,7 +1,5 @@
 """Selection of the satellites that a ground station with booked passes links to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -16,8 +16,6 @@ candidates come from `near_pairs`: satellites that stay close throughout their o
 after a version of the sky takes effect, `_with_kept` prefers the pairs that it has carried over.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ satellite: `highest` takes the highest ones in each time slot, `longest` takes t
 view longest, and `fair` lets the satellites in view take turns.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
 

@@ -6,8 +6,6 @@ which do not shift when another satellite comes or goes (`identities_of`). And t
 version of the sky has carried over are preferred for a limited time (`KeptPairs`).
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from functools import lru_cache

@@ -5,8 +5,6 @@ pairs. The `fitted` policy uses them for the terminals that its long-lived pairs
 that a version of the sky has kept come first, and are released over the next half hour.
 """
 
-from __future__ import annotations
-
 import math
 from functools import cached_property
 from typing import TypeAlias

@@ -5,8 +5,6 @@ next call. Its `sky` argument is a `SkyView`. `own_runs` calls the function, val
 and merges them into time intervals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import Any

@@ -1,7 +1,5 @@
 """Fixed laser pairs: the +Grid topology of Walker shells, and pairs loaded with a constellation."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -4,8 +4,6 @@ Only those who use a lattice pay for compiling them. The rules of `meshd.orbits.
 too. Times are in seconds after `WALKER_EPOCH`, lengths in km and angles in radians.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, cast

@@ -5,8 +5,6 @@ the current bucket are in a heap, and later ones wait unsorted in a ring of buck
 no bucket can take goes straight to the heap, so neither the keys nor the capacity affect the order.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

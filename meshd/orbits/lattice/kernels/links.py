@@ -5,8 +5,6 @@ outgoing and incoming ends of the satellite's link class. A link that is up at a
 stays within its limits until `t + 1`.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TypeAlias
 

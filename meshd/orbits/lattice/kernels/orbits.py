@@ -1,7 +1,5 @@
 """The tables that describe a lattice, and the positions of its satellites."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple, TypeAlias
 

@@ -8,8 +8,6 @@ A long search is limited by cache misses. A label therefore fills one cache line
 queue opens a bucket, the memory that its satellites will need is prefetched.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ elliptical orbits, and an anomaly offset written after a slash. Two additions ar
 the sun-synchronous inclination, and a local time in place of the RAAN offset.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 

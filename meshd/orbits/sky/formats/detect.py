@@ -1,7 +1,5 @@
 """Detects the format of a file of orbital elements or ephemerides, and calls its parser."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ edge across more than 180 degrees of longitude can therefore mean two things, an
 chooses between them.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -6,8 +6,6 @@ and the number of satellites per plane. `isls.txt` has one pair of linked satell
 This module only reads the files; other packages compute links and routes from them.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterator, Mapping

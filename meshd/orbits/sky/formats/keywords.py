@@ -1,7 +1,5 @@
 """Collects the keywords of a CCSDS message, and notices those that are given more than once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

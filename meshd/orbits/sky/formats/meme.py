@@ -5,8 +5,6 @@ and three lines of covariance. Records are 60 s apart and cover three days, in t
 equator and mean equinox (MEME) of J2000.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

@@ -1,7 +1,5 @@
 """Parses CCSDS navigation data messages (NDM) in XML (CCSDS 505.0) safely, with defusedxml."""
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 from typing import Any

@@ -4,8 +4,6 @@ The picture is the PNG file that `dish_obstruction_map.py` of starlink-grpc-tool
 response is the JSON that grpcurl prints for the request `dish_get_obstruction_map`.
 """
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

@@ -4,8 +4,6 @@ Both notations are first split into a `Block` of raw text for each segment of th
 `_segment` then converts each block to a table of states.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Iterator

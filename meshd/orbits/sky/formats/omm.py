@@ -5,8 +5,6 @@ which `_elements` converts to orbital elements. Every parser takes the version o
 because all nodes of a mesh must accept the same messages (see `meshd/orbits/sky/rules.py`).
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Parses two-line element sets (TLE), with optional name lines (3LE) and Alpha-5 numbers."""
 
-from __future__ import annotations
-
 import re
 from calendar import isleap
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 It is read from those jobs' own rows, so there is no separate store that could disagree with them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The progress of one job's finished rows towards its sink, and the silence of that sink."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from protocols.types import SECOND, Duration, Instant

@@ -8,8 +8,6 @@ estimates have been right lately. That is weaker evidence, so such a job gets on
 time. If the trial is quick, it is the peer with which the other runs are compared.
 """
 
-from __future__ import annotations
-
 from msgspec import UNSET
 
 from meshd.cluster.tolerances import PLACEMENT

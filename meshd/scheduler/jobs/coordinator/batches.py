@@ -6,8 +6,6 @@ is sent the next when it has finished one. Each shard keeps its own row and leas
 batch is lost, only the shards without a result run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import islice

@@ -9,8 +9,6 @@ The output of an earlier stage may differ when it is produced again. A checkpoin
 takes such outputs therefore carries a digest of its inputs, and is used only with the same ones.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from meshd.base.waits import Pace

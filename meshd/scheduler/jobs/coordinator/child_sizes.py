@@ -5,8 +5,6 @@ move. Its children are sized to the free slots of their zones, so that all shard
 job with a region, only the satellites that stay inside for a whole run count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import chain

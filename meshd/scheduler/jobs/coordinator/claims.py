@@ -1,7 +1,5 @@
 """The nodes that may still come back for the rows of one job, or with their inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Those are the row's setbacks, the job's claims, announcements and `delay`, the q
 Only the queues of nodes and the passes are predicted. A shard that nothing delays costs no record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from itertools import islice

@@ -8,8 +8,6 @@ State is persisted before any message that depends on it is sent. For a replicat
 the end of the job take effect only once a quorum has stored them (`apply_replication`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from random import Random
 

@@ -3,8 +3,6 @@
 The holder's side of a publication is in `publications`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace

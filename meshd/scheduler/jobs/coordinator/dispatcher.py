@@ -1,7 +1,5 @@
 """Finds nodes for the waiting shards of a job, by auction or in batches, and offers them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Predicts where and when the shards of a job would run, without submitting it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from copy import copy
 from dataclasses import dataclass, replace

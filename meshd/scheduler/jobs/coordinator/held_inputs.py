@@ -7,8 +7,6 @@ node, can explain the silence. A job's output may have a second copy, so it is l
 living nodes have listed their files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 

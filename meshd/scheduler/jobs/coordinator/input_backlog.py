@@ -5,8 +5,6 @@ until all are too late. A job that could not be in time therefore stays off a bu
 rate is measured from what it carries, so it needs no plan, and the bottleneck may be a later hop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field

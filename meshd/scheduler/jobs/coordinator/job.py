@@ -6,8 +6,6 @@ restart. The `ShardWatch` with the same index holds the terms of the row's lease
 The job's `LeaseTimers`, `Claims` and `Announcements` each keep one further kind of volatile state.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The programs and inputs that a coordinator keeps for its running jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.core import BlobWanted, Effect, OwnerKind

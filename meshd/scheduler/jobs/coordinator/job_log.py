@@ -1,7 +1,5 @@
 """The log output of a job's shards, which its coordinator keeps in memory."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Fallback placement of a verification copy when every trusted node has already run the shard."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.scheduler.jobs.coordinator.job import ActiveJob

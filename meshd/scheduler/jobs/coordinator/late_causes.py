@@ -6,8 +6,6 @@ node had a free slot and power, the shard is taken to have waited for its inputs
 coordinator sent those or kept them off a busy link, since a node's reports may be seconds old.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import islice, pairwise
 

@@ -1,7 +1,5 @@
 """Lease durations, and lease expiry times that allow for the delays in the contact plan."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import PROMPT
 from meshd.routing.earliest_arrival import transmission_ns

@@ -8,8 +8,6 @@ A holder that falls silent is not told to stop its runs. If it returns with its 
 holder has finished, it gets the shard back under a further epoch (see `returning_holders`).
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The timers at which the leases of one job expire, or are reviewed if their expiry is far off."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Sequence
 

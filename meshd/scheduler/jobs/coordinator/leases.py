@@ -5,8 +5,6 @@ holders and sinks, and holds the votes on their outputs. Its parts decide who ho
 (`lease_grants`), what a failure costs (`setbacks`) and how a result arrives (`deliveries`).
 """
 
-from __future__ import annotations
-
 from typing import assert_never
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A state lives in memory only. What is stored and shown is the coarser `JobStatus
 "running" until the end of the job is committed. A shard's phases are in `states.MOVES`.
 """
 
-from __future__ import annotations
-
 from enum import StrEnum, auto
 
 

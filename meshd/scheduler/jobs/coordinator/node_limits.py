@@ -1,7 +1,5 @@
 """The history of what has kept each node from starting a shard, as its reports show it."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 
 from meshd.scheduler.jobs.lateness import LateCause

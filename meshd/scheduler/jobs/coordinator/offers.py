@@ -1,7 +1,5 @@
 """The content of the offer of a shard: its program, its options and its inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 

@@ -5,8 +5,6 @@ run can therefore help only at another operator with a pair of nodes: one that m
 and one that can keep the copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum, auto
 

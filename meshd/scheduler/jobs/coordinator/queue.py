@@ -5,8 +5,6 @@ use, then by age. Only the first job of a line has a timer and looks for room. T
 nothing until they are called.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_left, insort
 from collections.abc import Container, Hashable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Describes the waiting shards of a job to placement."""
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.coordinator import offers, stages
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.placement.request import Blob, Dependencies, PlacementRequest, expected_bytes

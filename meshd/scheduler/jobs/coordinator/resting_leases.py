@@ -1,7 +1,5 @@
 """The coordinator's side of resting leases, which `timing.RESTING_LEASE_NS` describes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from meshd.scheduler.jobs.coordinator.job import ActiveJob

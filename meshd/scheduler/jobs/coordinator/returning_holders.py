@@ -5,8 +5,6 @@ former holder gets the shard back if no other node has it yet, or if it is the f
 result. Until then both copies run.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 from meshd.scheduler.jobs.coordinator import offers, stages

@@ -8,8 +8,6 @@ reports the stored output instead of running the program. If that fails, the sha
 In a lattice, a far node's presence expires while its site stays known, so it is looked up first.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import ChainMap
 from itertools import islice

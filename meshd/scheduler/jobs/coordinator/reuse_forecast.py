@@ -1,7 +1,5 @@
 """A dry run of reuse: which shards of a job would run, and what has changed for each."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The progress of one job in reusing earlier runs, which `reuse` rebuilds after a restart."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The terms of one row's latest lease, and its setbacks, as the coordinator keeps them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 

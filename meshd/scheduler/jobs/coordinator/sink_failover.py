@@ -6,8 +6,6 @@ replaces a sink that is still missing. The time before a following job's start c
 does the time for which a suspected sink has awaited a second witness.
 """
 
-from __future__ import annotations
-
 from meshd.core import Effect, ReportJob
 from meshd.network.context import NodeContext
 from meshd.routing.availability import PATIENCE, Availability, AwaitedRole, Reachability

@@ -1,7 +1,5 @@
 """The in-memory state of a job whose shards run in child jobs, and which jobs those can be."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace

@@ -6,8 +6,6 @@ keeps the first for each shard, so exactly one counts however often a shard runs
 replicated: if its host is lost, the shards that the sink lacks go into a new child.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from random import Random

@@ -6,8 +6,6 @@ once all of its consumers are delivered. The shards of a pipeline (see `gangs`) 
 their inputs exist, and start when the inputs do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from functools import partial
 from itertools import pairwise

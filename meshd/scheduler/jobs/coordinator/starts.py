@@ -1,7 +1,5 @@
 """The coordinator's decisions about a job that follows another: what it awaits, and its start."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

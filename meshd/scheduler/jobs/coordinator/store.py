@@ -1,7 +1,5 @@
 """The table of jobs that this node coordinates, held in memory and persisted as rows."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """The stubs that a node keeps in memory for ended jobs whose records are only on its disk."""
 
-from __future__ import annotations
-
 import sys
 from zlib import crc32
 

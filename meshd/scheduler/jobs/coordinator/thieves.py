@@ -1,7 +1,5 @@
 """The coordinator's side of work stealing: the node to which a queued shard moves."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.job_ids import is_child

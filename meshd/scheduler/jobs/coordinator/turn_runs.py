@@ -4,8 +4,6 @@ Both travel in the holder's `Finished` report, and are stored in the write that 
 delivered. They therefore belong to the same run as the state, and cost no message of their own.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from meshd.scheduler.jobs.coordinator.job import ActiveJob

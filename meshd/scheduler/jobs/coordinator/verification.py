@@ -5,8 +5,6 @@ nodes produce it. In a small mesh a node may run the same shard more than once, 
 once towards any output.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import combinations

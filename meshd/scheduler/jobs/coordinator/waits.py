@@ -5,8 +5,6 @@ there are none. Any other cause, such as a low battery or a region, may concern 
 then searches again with exponential backoff, and holds up no other job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from random import Random
 from typing import TypeAlias

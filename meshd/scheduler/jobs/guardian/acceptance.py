@@ -6,8 +6,6 @@ until the job is durable, and is withdrawn if that takes too long. That wait is 
 a restart the job runs like any other, and its submitter does not know the outcome.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

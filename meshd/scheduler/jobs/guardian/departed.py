@@ -5,8 +5,6 @@ still keeps the job's id, so that submitting the job again cannot start it a sec
 gets the record back when the job has ended (see `outcome_queries`).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from meshd.core import Effect, Persist

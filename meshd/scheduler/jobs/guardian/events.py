@@ -1,7 +1,5 @@
 """The events by which the replicator tells the coordinator what has become of a job's group."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TypeAlias
 

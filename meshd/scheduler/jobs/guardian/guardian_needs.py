@@ -1,7 +1,5 @@
 """The conditions that a node must meet to become a guardian."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The delays and gaps between guardians that the router predicts, for Raft's timeouts."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.tolerances import CLOCK_TOLERANCE_NS, NO_WAIT
 from meshd.routing.route_rates import RouteRates

@@ -4,8 +4,6 @@ The quiesced groups with the same leader and follower share one heartbeat, and a
 sends none. A follower's replies also show whether it can be a founding member of the next job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from meshd.base.waits import Pace

@@ -9,8 +9,6 @@ Guardians therefore report an incarnation, which identifies their process. The f
 group replicates the incarnations that it heard before the job existed, and a candidate quotes them.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from random import Random
 

@@ -5,8 +5,6 @@ replaced. Such a node therefore asks with backoff. Its query is a PreVote reques
 which cannot win an election. A guardian that knows the committed end answers with the final state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 import protocols

@@ -1,7 +1,5 @@
 """A guardian's copy of one job: its Raft member, and the files and checkpoints to take it over."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from itertools import islice

@@ -1,7 +1,5 @@
 """A node's replicas of jobs, with the indexes that let an event find its own without a scan."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ consists of a `RaftNode` and the blobs that a new leader would need.
 The coordinator learns of leadership changes and committed rows by polling for `ReplicationEvent`s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from random import Random

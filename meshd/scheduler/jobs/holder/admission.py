@@ -1,7 +1,5 @@
 """Admission control of a node: which work it accepts, from whom, and in whose place."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple

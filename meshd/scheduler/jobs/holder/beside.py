@@ -4,8 +4,6 @@ Such a command needs no slot, power or disk space, so a drained node and a full 
 It gets the program's folder and rights, so only the program's present origin may offer it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple

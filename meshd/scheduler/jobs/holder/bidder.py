@@ -3,8 +3,6 @@
 `Bidder` sends no message and holds no shard, so the placement benchmark uses it without a node.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
 from operator import attrgetter

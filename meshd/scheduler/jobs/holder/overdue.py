@@ -4,8 +4,6 @@ Only the holder knows when a run began, as a shard may first wait for its inputs
 sends `Overdue`, and the coordinator decides whether to start a backup copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from meshd.base.timers import Timers

@@ -4,8 +4,6 @@ The shard is handed back to its coordinator, which places it again from its chec
 preempted only after `CheckpointStored`, unless it has started too late to meet its deadline.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from meshd.base.waits import Pace

@@ -3,8 +3,6 @@
 A recall needs no slot, worker or power, so even a sink that runs no work answers it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The holder's side of lease renewal, which repeats nothing into a predicted gap."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from meshd.base.waits import Pace

@@ -5,8 +5,6 @@ each run that ends unharmed widens it by one. Time alone widens it only on an id
 new run could otherwise make the kernel kill a long one again and again.
 """
 
-from __future__ import annotations
-
 from meshd.base.waits import Backoff
 from meshd.core import ProblemsFound
 from meshd.core.shortage import SHORTAGES

@@ -1,7 +1,5 @@
 """The blobs of the shards that a node has accepted."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from meshd.core import BlobWanted, OwnerKind

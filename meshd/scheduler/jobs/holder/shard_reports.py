@@ -1,7 +1,5 @@
 """A holder's reports to coordinators: the acceptances, logs, checkpoints and ends of shards."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec import UNSET

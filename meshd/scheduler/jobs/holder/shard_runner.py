@@ -7,8 +7,6 @@ informs the coordinators. Worker processes are controlled through the effects `R
 `StopShard`. A `scheduler` argument is the node that coordinates the shard's job.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -9,8 +9,6 @@ or received the beacon late. Those requests back off exponentially. A mesh witho
 request and sets no timer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The run times and last output of stopped runs, which a holder keeps in memory for questions."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease

@@ -1,7 +1,5 @@
 """Judges whether a node can run a shard before its job's deadline and its own next outage."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache
 

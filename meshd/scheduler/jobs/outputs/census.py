@@ -4,8 +4,6 @@ A shard's result is the hash of the listing of its files. Whether a node has exa
 can therefore be checked without the listing, which lies at the sink.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 

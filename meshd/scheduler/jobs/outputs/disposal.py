@@ -6,8 +6,6 @@ exact versions to discard, and only older ones than those that it keeps. A late 
 from a node with an outdated record of the job, thus never removes the newest files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from meshd.base.waits import Backoff

@@ -4,8 +4,6 @@ An identity with a tag is recognised by its form. A random id looks like any has
 put in a path, so it counts only if this node knows the job or lists its outputs.
 """
 
-from __future__ import annotations
-
 from meshd.scheduler.jobs.job_ids import is_random, is_tagged, parse_id
 from meshd.scheduler.jobs.outputs.census import OutputCensus
 from meshd.scheduler.jobs.scheduler import Scheduler

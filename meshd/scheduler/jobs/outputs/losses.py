@@ -5,8 +5,6 @@ when a user retries it, so that the retry runs the shards whose results or outpu
 A guardian's inspection also finds out whether the job's home has lost the job itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple

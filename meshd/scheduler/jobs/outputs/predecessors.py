@@ -8,8 +8,6 @@ Only the predecessor's sink keeps its listings. If they cannot be fetched, they 
 holders' lists of files, and verified by their hashes in the record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field

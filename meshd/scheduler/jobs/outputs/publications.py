@@ -9,8 +9,6 @@ publication is therefore in doubt until a guardian of the job says whose run was
 `unsettled` describes. A guardian answers only from rows that it knows to be committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Decides whether a node may publish the files of a run, and whether a refusal can pass."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

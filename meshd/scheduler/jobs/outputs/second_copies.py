@@ -9,8 +9,6 @@ A node in a roster need never announce itself, and cannot tell a lost disk from 
 list is therefore also polled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container
 from dataclasses import dataclass, field
 from itertools import islice

@@ -6,8 +6,6 @@ their names, and page by page if that differs. Only the holder of a first copy c
 and only second copies are removed, so holders can never dismiss each other in a cycle.
 """
 
-from __future__ import annotations
-
 import zlib
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ A delivery is final only once its job has ended, because the shards of a lost si
 then the node polls the guardians, with one question for all of the job's delivered outputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal
 

@@ -4,8 +4,6 @@ The origin fetches each result from the new sink by the hash in the committed re
 stored about the fetches, because a start finds the missing results in that record again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from meshd.core import Effect

@@ -1,7 +1,5 @@
 """The deletion of the results of ended jobs by age or by total size, oldest first."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """The sink, which fetches the results destined for this node from their holders and stores them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from itertools import takewhile
 

@@ -1,7 +1,5 @@
 """This node's member of one service's Raft group, and the blobs that it needs to take over."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 from functools import partial

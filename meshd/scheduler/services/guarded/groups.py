@@ -4,8 +4,6 @@ The messages are those of jobs' guardians, on a port of their own. A group has n
 `ends_at` is 0, so that no predicted gap excuses a silent leader while a majority is connected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -5,8 +5,6 @@ the group has committed it, together with the ids of the requests that it took. 
 for that commit, so a deposed leader can waste one turn but change nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 

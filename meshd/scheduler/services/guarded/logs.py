@@ -1,7 +1,5 @@
 """The logs of the services with guardians that this node leads or has led. None is stored."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 

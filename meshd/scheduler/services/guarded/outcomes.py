@@ -8,8 +8,6 @@ Requests with a caller's id and those without one have a window each. The former
 every `PART_IDS` of them are copied, without their answers, into one row of a much longer ring.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

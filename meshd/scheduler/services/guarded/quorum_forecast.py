@@ -1,7 +1,5 @@
 """Predicts from the contact plan whether the guardians of a new service will keep a majority."""
 
-from __future__ import annotations
-
 from meshd.cluster.cluster import Cluster
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians

@@ -4,8 +4,6 @@ A record starts in the inline format, whose register holds all outcomes. When it
 format, and the presences of all guardians are known, the outcomes move to the rows of `outcomes`.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache

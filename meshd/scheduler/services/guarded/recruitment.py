@@ -4,8 +4,6 @@ Where satellites have lasers, a service normally belongs in orbit, so that it ou
 Otherwise its guardians are chosen like those of a job, among the nodes in contact with its leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from itertools import chain, islice
 

@@ -7,8 +7,6 @@ service again, and lets a replaced guardian, which no list names, learn of the r
 returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 

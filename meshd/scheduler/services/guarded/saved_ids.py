@@ -4,8 +4,6 @@ As in Raft's snapshots of client sessions, a service that starts from a state mu
 requests that state includes.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

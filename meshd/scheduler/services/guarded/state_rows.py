@@ -5,8 +5,6 @@ release that ignores these rows therefore only misses a blob, which it fetches b
 cannot mistake an old state for the latest, and the stale rows that it leaves behind are harmless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
