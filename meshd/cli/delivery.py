@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import batched
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import msgspec
@@ -52,8 +53,8 @@ def hand_over(client: Client, certificates: Sequence[SignedCertificate]) -> None
     from meshd.daemon.api.schema.certificates import RENEWALS_AT_ONCE_MAX
 
     texts = [base64.b64encode(msgspec.msgpack.encode(each)).decode() for each in certificates]
-    for first in range(0, len(texts), RENEWALS_AT_ONCE_MAX):
-        client.post(PATH, certificates=texts[first : first + RENEWALS_AT_ONCE_MAX])
+    for batch in batched(texts, RENEWALS_AT_ONCE_MAX):
+        client.post(PATH, certificates=batch)
 
 
 def publish_offers(

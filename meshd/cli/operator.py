@@ -12,6 +12,7 @@ import os
 import shlex
 import sys
 from collections.abc import Sequence
+from itertools import batched
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
@@ -210,11 +211,8 @@ class _Identity(msgspec.Struct):
 
 def publish_records(client: Client, records: Sequence[Any]) -> None:
     """Send signed records to a daemon in batches, for it to gossip to the mesh."""
-    for first in range(0, len(records), RECORDS_MAX):
-        encoded = [
-            base64.b64encode(msgspec.msgpack.encode(record)).decode()
-            for record in records[first : first + RECORDS_MAX]
-        ]
+    for batch in batched(records, RECORDS_MAX):
+        encoded = [base64.b64encode(msgspec.msgpack.encode(record)).decode() for record in batch]
         client.post("/v1/records", records=encoded)
 
 
@@ -226,8 +224,7 @@ def publish_statements(
     ttl_ns: Duration,
 ) -> None:
     """Sign and publish statements, and number them again if the operator's folder is stale."""
-    for first in range(0, len(bodies), RECORDS_MAX):
-        batch = bodies[first : first + RECORDS_MAX]
+    for batch in batched(bodies, RECORDS_MAX):
         try:
             publish_records(client, authority.sign_statements(batch, now, ttl_ns))
         except MeshError as error:

@@ -36,9 +36,7 @@ def expendable(command: Sequence[str], rank: int = 1_000) -> list[str]:
 
 def usable_cores() -> int:
     """Return the number of cores that this process may use, which taskset or Slurm may restrict."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    return os.process_cpu_count() or 1
 
 
 def raise_file_limit() -> int:

@@ -16,6 +16,7 @@ import sqlite3
 import zlib
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
+from itertools import batched
 from pathlib import Path
 from typing import NamedTuple
 
@@ -283,8 +284,7 @@ def _select(connection: sqlite3.Connection, keys: tuple[str, ...]) -> dict[str, 
 def _change(connection: sqlite3.Connection, rows: dict[str, bytes | None]) -> None:
     """Apply deletions and upserts in few statements, as each one must reacquire Python's GIL."""
     deleted = [key for key, value in rows.items() if value is None]
-    for at in range(0, len(deleted), _VARIABLES_MAX):
-        keys = deleted[at : at + _VARIABLES_MAX]
+    for keys in batched(deleted, _VARIABLES_MAX):
         connection.execute(f"DELETE FROM rows WHERE key IN ({','.join('?' * len(keys))})", keys)
     written = [(key, value) for key, value in rows.items() if value is not None]
     checked = [(key, value, _checksum(key.encode(), value)) for key, value in written]
@@ -302,8 +302,7 @@ def upsert(
     width = 1 + len(columns)
     step = _VARIABLES_MAX // width * width
     changes = ", ".join(f"{column} = excluded.{column}" for column in columns)
-    for at in range(0, len(items), step):
-        values = items[at : at + step]
+    for values in batched(items, step):
         marks = ",".join([f"({','.join('?' * width)})"] * (len(values) // width))
         connection.execute(
             f"INSERT INTO {table} (key, {', '.join(columns)}) VALUES {marks}"

@@ -6,6 +6,7 @@ compared again, while a small one is listed in full. Each end then requests what
 """
 
 from collections.abc import Sequence
+from itertools import batched
 
 import protocols
 from meshd.core import Effect, SendFrame
@@ -170,12 +171,12 @@ class AntiEntropy:
         tags = self._table.index(whole=not roster).between(span.low, span.high)
         entries = [entry for tag in tags if (entry := self._table.get(tag))]
         held = [Listed(entry.tag, entry.statement.sequence, entry.mark) for entry in entries]
-        slices = [held[i : i + DIGEST_ENTRIES_MAX] for i in range(0, len(held), DIGEST_ENTRIES_MAX)]
+        slices = list(batched(held, DIGEST_ENTRIES_MAX))
         effects: list[Effect] = []
         low = span.low
-        for number, part in enumerate(slices or [[]], start=1):
+        for number, part in enumerate(slices or [()], start=1):
             high = part[-1].tag if number < len(slices) else span.high
-            effects.append(_frame(peer, Listing(low, high, tuple(part), roster)))
+            effects.append(_frame(peer, Listing(low, high, part, roster)))
             low = high + 1
         return effects
 

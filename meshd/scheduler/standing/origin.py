@@ -9,6 +9,8 @@ Only a removal makes members delete results. An origin that has lost its store, 
 takes back each job that a member reports and that it does not know to be removed.
 """
 
+from itertools import batched
+
 from msgspec.structs import replace
 
 import protocols
@@ -515,10 +517,8 @@ class StandingOrigin:
         effects: list[Effect] = []
         if self._confirm_at.pop(member, None) is not None:  # This waits for the earlier writes.
             effects.append(member.persist())
-        for first in range(0, len(tasks), OUTCOMES_MAX):
-            collected = ResultsCollected(
-                job.row.order.job, tuple(tasks[first : first + OUTCOMES_MAX])
-            )
+        for batch in batched(tasks, OUTCOMES_MAX):
+            collected = ResultsCollected(job.row.order.job, batch)
             effects.append(self._courier.send(member.row.node, collected, now))
         return effects
 

@@ -27,6 +27,7 @@ for _name in (
 ):
     if hasattr(os, _name):
         delattr(os, _name)
+os.process_cpu_count = os.cpu_count
 
 
 # --- limits: getrlimit(2), XNU's dosetrlimit and vm_map_set_data_limit ----------------------------

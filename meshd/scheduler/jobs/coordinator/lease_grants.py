@@ -10,6 +10,7 @@ holder has finished, it gets the shard back under a further epoch (see `returnin
 
 import dataclasses
 from collections.abc import Iterable
+from itertools import batched
 
 from msgspec.structs import replace
 
@@ -673,8 +674,7 @@ class LeaseGrants:
                 effects += self._end_lease(job, shard, row.holder, "delivered", now)
                 by_holder.setdefault(row.holder, []).append((shard, row.epoch))
         for holder, leases in by_holder.items():
-            for at in range(0, len(leases), BATCH_SHARDS_MAX):
-                first, *more = leases[at : at + BATCH_SHARDS_MAX]
+            for first, *more in batched(leases, BATCH_SHARDS_MAX):
                 release = Release(job.name, *first, "delivered", tuple(more) or None)
                 effects.append(self.messenger.send(holder, release, now))
         return effects

@@ -1,6 +1,7 @@
 """The holder's side of lease renewal, which repeats nothing into a predicted gap."""
 
 from collections.abc import Mapping
+from itertools import batched
 
 from meshd.base.waits import Pace
 from meshd.cluster.directory import Directory
@@ -157,8 +158,7 @@ class Renewals:
         self._unreached = set()
         self._silent_until = {node: until for node, until in gap_ends.items() if until}
         for node, leased in sorted(leases.items()):
-            for at in range(0, len(leased), SHARDS_RENEWED_MAX):
-                part = tuple(leased[at : at + SHARDS_RENEWED_MAX])
+            for part in batched(leased, SHARDS_RENEWED_MAX):
                 messages.append((node, Renew(part, node in self._resting or None)))
         return messages
 
