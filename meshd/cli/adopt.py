@@ -4,8 +4,7 @@ import os
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.operator import FOLDER_VARIABLE, At, Folder, Lifetime, folder_of, terms_of
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, format_count, print_outcome
@@ -21,7 +20,7 @@ from protocols.types import NodeId
 def adopt(
     nodes: Annotated[
         list[str],
-        typer.Argument(
+        Argument(
             metavar="NODE",
             help="Id of each node of the mesh, as ID=SITE if it is a satellite or a ground "
             "station. `meshd doctor` prints those that it knows.",
@@ -31,7 +30,7 @@ def adopt(
     lifetime: Lifetime = None,
     at: At = None,
     out: Annotated[
-        str, typer.Option("--out", "-o", help="File to write, or - for stdout.")
+        str, Option("--out", "-o", help="File to write, or - for stdout.")
     ] = "adopted.toml",
     json: Json = False,
 ) -> None:

@@ -13,9 +13,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 
 from meshd.base.names import some_names
+from meshd.base.options import Argument, Option
 from meshd.cli.operator import folder_of
 from meshd.cli.output import FAILED, Home, Json, format_bytes, format_count
 from meshd.cli.transfer_progress import TransferProgress
@@ -42,10 +43,10 @@ GRANTS = {
 
 
 def backup(
-    folder: Annotated[Path, typer.Argument(help="New folder to write the backup to.")],
+    folder: Annotated[Path, Argument(help="New folder to write the backup to.")],
     force: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--force", help="Replace an earlier backup of this node, once the new one is complete."
         ),
     ] = False,
@@ -79,23 +80,21 @@ def backup(
     if checked.damaged_rows:
         print_status(f"to give those rows up, {DISCARD_ADVICE}")
     if not checked.is_intact:
-        raise typer.Exit(FAILED)
+        raise click.exceptions.Exit(FAILED)
 
 
 def restore(
-    folder: Annotated[Path, typer.Argument(help="Folder that `meshd backup` wrote.")],
+    folder: Annotated[Path, Argument(help="Folder that `meshd backup` wrote.")],
     force: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--force",
             help="Replace a home that has been used. Its files are kept in a subfolder.",
         ),
     ] = False,
     check: Annotated[
         bool,
-        typer.Option(
-            "--check", help="Only verify the backup. The exit code is 1 if it has any damage."
-        ),
+        Option("--check", help="Only verify the backup. The exit code is 1 if it has any damage."),
     ] = False,
     home: Home = None,
     json: Json = False,
@@ -179,7 +178,7 @@ def _verify(folder: Path, json: bool) -> None:
         print_status(*_describe_operator(checked))
     _warn_of_gaps(checked)
     if not checked.is_intact:
-        raise typer.Exit(FAILED)
+        raise click.exceptions.Exit(FAILED)
 
 
 def _check_local(home: Path | None) -> None:

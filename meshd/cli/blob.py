@@ -12,8 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     Columns,
@@ -49,7 +48,7 @@ from protocols.manifest import MANIFEST_BYTES_MAX, MANIFEST_HEAD
 
 Cid = Annotated[
     str,
-    typer.Argument(
+    Argument(
         metavar="CID",
         help="Content identifier of the blob (bafkrei...), as printed by `meshd blob put`.",
         autocompletion=complete_blob,
@@ -58,9 +57,7 @@ Cid = Annotated[
 
 
 def put(
-    file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="File to store, or - to read from stdin.")
-    ],
+    file: Annotated[Path, Argument(metavar="FILE", help="File to store, or - to read from stdin.")],
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -132,7 +129,7 @@ def get(
     cid: Cid,
     source: Annotated[
         str | None,
-        typer.Option(
+        Option(
             "--from",
             metavar="NODE",
             help="Name or id of a node from which the daemon first fetches the blob.",
@@ -141,9 +138,7 @@ def get(
     ] = None,
     out: Annotated[
         str | None,
-        typer.Option(
-            "--out", "-o", help="File to write the blob to, or - for stdout. Default: stdout."
-        ),
+        Option("--out", "-o", help="File to write the blob to, or - for stdout. Default: stdout."),
     ] = None,
     home: Home = None,
     json: Json = False,
@@ -190,9 +185,7 @@ def keep(
     cid: Cid,
     drop: Annotated[
         bool,
-        typer.Option(
-            "--drop", help="Release the blob, so that it is deleted when its space is needed."
-        ),
+        Option("--drop", help="Release the blob, so that it is deleted when its space is needed."),
     ] = False,
     home: Home = None,
     json: Json = False,

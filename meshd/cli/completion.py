@@ -2,14 +2,15 @@
 
 from typing import Annotated, Literal
 
-import typer
+import click
+from click.shell_completion import get_completion_class
 
-from meshd.cli.private_typer import completion_script
+from meshd.base.options import Argument
 from meshd.host.adapters.terminal import print_bytes
 
 Shell = Annotated[
     Literal["bash", "zsh", "fish"],
-    typer.Argument(metavar="SHELL", help="Shell to print the script for: bash, zsh or fish."),
+    Argument(metavar="SHELL", help="Shell to print the script for: bash, zsh or fish."),
 ]
 
 
@@ -23,4 +24,6 @@ def completion(shell: Shell) -> None:
     Example: meshd completion fish | source
     """
     for program in ("meshd", "meshsim"):
-        print_bytes(f"{completion_script(program, shell)}\n".encode())
+        variable = f"_{program.upper()}_COMPLETE"
+        script = get_completion_class(shell)(click.Group(), {}, program, variable)
+        print_bytes(f"{script.source()}\n".encode())

@@ -9,10 +9,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
 from meshd.base.intake.functions import is_function_name
 from meshd.base.intake.places import point_with_map_file, split_places
+from meshd.base.options import Argument
 from meshd.cli.output import Home, Json, print_table
 from meshd.host.adapters.address import split_address, validate_address
 from meshd.host.adapters.craft_files import read_craft
@@ -45,7 +44,7 @@ PATHS = ("catalog", "bookings", "trust", "certificate", "record", "python")
 """Settings whose values are file paths, which are made absolute before they are saved."""
 
 
-def _complete_key() -> list[str]:
+def _complete_key(_: object) -> list[str]:
     return list(Config.__struct_fields__)
 
 
@@ -70,7 +69,7 @@ def show(home: Home = None, json: Json = False) -> None:
 def set_(
     key: Annotated[
         str,
-        typer.Argument(
+        Argument(
             metavar="KEY",
             help="Name of the setting, as listed by `meshd config show`.",
             autocompletion=_complete_key,
@@ -78,9 +77,7 @@ def set_(
     ],
     values: Annotated[
         list[str],
-        typer.Argument(
-            metavar="VALUE", help="New value. Give several values if the setting is a list."
-        ),
+        Argument(metavar="VALUE", help="New value. Give several values if the setting is a list."),
     ],
     home: Home = None,
     json: Json = False,
@@ -162,7 +159,7 @@ def _check_value(key: str, values: list[str]) -> None:
 def unset(
     keys: Annotated[
         list[str],
-        typer.Argument(
+        Argument(
             metavar="KEY",
             help="Names of the settings to remove, as listed by `meshd config show`.",
             autocompletion=_complete_key,

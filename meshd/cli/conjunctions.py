@@ -7,8 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.outage import Operator, known_outages
 from meshd.cli.output import Home, Json, format_count, print_table
 from meshd.client.connection import Client
@@ -31,14 +30,14 @@ MISS_KM = 1.0
 
 Messages = Annotated[
     list[str] | None,
-    typer.Argument(
+    Argument(
         metavar="[FILE.cdm]...",
         help="CCSDS conjunction data messages in key = value notation or XML, or folders of them.",
     ),
 ]
 Catalog = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--catalog",
         metavar="FILE",
         help="Orbital elements or ephemerides of the objects to screen against each other. Can be "
@@ -47,7 +46,7 @@ Catalog = Annotated[
 ]
 Against = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--against",
         metavar="FILE",
         help="Further objects, such as debris. They are screened against those of --catalog, but "
@@ -56,7 +55,7 @@ Against = Annotated[
 ]
 Start = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Start of the screening, as 2026-06-28T12:00:00Z or relative to now, as +0s. "
         "Default: the epoch of the newest orbital elements, or with --schedule the mesh's time.",
@@ -64,18 +63,18 @@ Start = Annotated[
 ]
 Span = Annotated[
     str | None,
-    typer.Option("--for", help="Length of the screening, such as 90m or 7d. Default: 24h."),
+    Option("--for", help="Length of the screening, such as 90m or 7d. Default: 24h."),
 ]
 Distance = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--within-km",
         help=f"List approaches within this distance, in kilometres. Default: {DISTANCE_KM:g}.",
     ),
 ]
 Radius = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--radius-m",
         help="Hard-body radius for messages: the sum of both objects' radii, in metres. Default: "
         "each message's own.",
@@ -83,31 +82,31 @@ Radius = Annotated[
 ]
 Schedule = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--schedule", help="Plan an outage of each node around its risky approaches. Needs --pause."
     ),
 ]
 Pause = Annotated[
     str | None,
-    typer.Option("--pause", help="Length of each outage, centred on the approach, such as 10m."),
+    Option("--pause", help="Length of each outage, centred on the approach, such as 10m."),
 ]
 Probability = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--above-probability",
         help=f"Schedule messages with at least this probability. Default: {PROBABILITY:g}.",
     ),
 ]
 Miss = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--below-km",
         help="Schedule the approaches of --catalog with at most this miss distance, in kilometres. "
         f"Default: {MISS_KM:g}.",
     ),
 ]
 LasersOnly = Annotated[
-    bool, typer.Option("--lasers-only", help="Schedule outages of the laser links alone.")
+    bool, Option("--lasers-only", help="Schedule outages of the laser links alone.")
 ]
 
 

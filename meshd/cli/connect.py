@@ -6,8 +6,9 @@
 import time
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.cli.output import (
     Columns,
     Home,
@@ -27,7 +28,7 @@ from protocols.errors import MeshError
 
 NodeName = Annotated[
     str,
-    typer.Argument(
+    Argument(
         metavar="NODE",
         help="Name or id of a node, or the satellite or city at which it runs.",
         autocompletion=complete_node,
@@ -38,7 +39,7 @@ NodeName = Annotated[
 def connect(
     address: Annotated[
         str,
-        typer.Argument(
+        Argument(
             metavar="ADDRESS",
             help="Address of the other node, as printed by `meshd id --address` on that node.",
         ),
@@ -84,11 +85,11 @@ def disconnect(node: NodeName, home: Home = None, json: Json = False) -> None:
 def ping(
     node: NodeName,
     count: Annotated[
-        int, typer.Option("--count", "-c", min=1, max=100, help="Number of pings to send.")
+        int, Option("--count", "-c", min=1, max=100, help="Number of pings to send.")
     ] = 3,
     interval: Annotated[
         float,
-        typer.Option(
+        Option(
             "--interval",
             "-i",
             parser=seconds_between(0, 60),
@@ -126,7 +127,7 @@ def ping(
         raise MeshError(rows[-1]["code"], rows[-1]["message"])
     if lost:
         print_status(f"{len(lost)} of {len(rows)} lost")
-        raise typer.Exit(exit_code(MeshError(lost[0]["code"], lost[0]["message"])))
+        raise click.exceptions.Exit(exit_code(MeshError(lost[0]["code"], lost[0]["message"])))
 
 
 def _ping_line(name: str, row: dict[str, Any]) -> str:
@@ -176,7 +177,7 @@ def trace(node: NodeName, home: Home = None, json: Json = False) -> None:
 def add(
     address: Annotated[
         str,
-        typer.Argument(
+        Argument(
             metavar="ADDRESS",
             help="Address of the node including /p2p/ID, as printed by `meshd id --address`.",
         ),
@@ -199,7 +200,7 @@ def add(
 def rm(
     node: Annotated[
         str,
-        typer.Argument(
+        Argument(
             metavar="NODE",
             help="Id, name or address of the bootstrap node to remove.",
             autocompletion=complete_node,

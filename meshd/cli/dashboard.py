@@ -8,8 +8,7 @@ import threading
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
-import typer
-
+from meshd.base.options import Option
 from meshd.cli.output import Home, Json, print_result
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_status
@@ -21,10 +20,10 @@ if TYPE_CHECKING:
 BROWSER_S = 3.0
 """Seconds to wait for the browser launcher, since some block until the browser is closed."""
 
-NoOpen = Annotated[bool, typer.Option("--no-open", help="Print the URL without opening a browser.")]
+NoOpen = Annotated[bool, Option("--no-open", help="Print the URL without opening a browser.")]
 Port = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--port",
         min=0,
         max=65_535,
@@ -39,16 +38,14 @@ def dashboard(
     port: Port = None,
     read_only: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--read-only",
             help="Use an access token that can view the mesh but cannot change anything.",
         ),
     ] = False,
     close: Annotated[
         bool,
-        typer.Option(
-            "--close", help="Stop serving the dashboard and invalidate its access tokens."
-        ),
+        Option("--close", help="Stop serving the dashboard and invalidate its access tokens."),
     ] = False,
     home: Home = None,
     json: Json = False,

@@ -9,8 +9,8 @@ from itertools import batched
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import msgspec
-import typer
 
+from meshd.base.options import Option
 from meshd.cli.operator import publish_statements
 from meshd.client.connection import Client
 from protocols.certificate import CertificateOffer, SignedCertificate, decode_certificate
@@ -33,7 +33,7 @@ Row: TypeAlias = dict[str, Any]
 
 Wait: TypeAlias = Annotated[
     str,
-    typer.Option("--wait", help="Time to wait for the nodes' answers. Delivery goes on after it."),
+    Option("--wait", help="Time to wait for the nodes' answers. Delivery goes on after it."),
 ]
 
 

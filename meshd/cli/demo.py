@@ -16,8 +16,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.cli.dashboard import open_browser
 from meshd.cli.output import (
     FAILED,
@@ -42,42 +43,36 @@ if TYPE_CHECKING:
 MILLION = "spacex-odc"
 """The constellation of the demo that runs daemons only along one path."""
 
-Keep = Annotated[
-    bool, typer.Option("--keep", help="Keep the mesh running after the demo, until Ctrl-C.")
-]
-Open = Annotated[
-    bool, typer.Option("--open", help="Open the dashboard in a browser. Implies --keep.")
-]
+Keep = Annotated[bool, Option("--keep", help="Keep the mesh running after the demo, until Ctrl-C.")]
+Open = Annotated[bool, Option("--open", help="Open the dashboard in a browser. Implies --keep.")]
 AllowCommand = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--allow-command",
         help="Let jobs run commands on the satellites, as your user. Implies --keep.",
     ),
 ]
 Homes = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--homes",
         help="Folder in which to create the home folders of the daemons. Default: a new folder.",
     ),
 ]
 Record = Annotated[
     Path | None,
-    typer.Option(
-        "--record", help="Record each daemon's events in this folder, for `meshsim replay`."
-    ),
+    Option("--record", help="Record each daemon's events in this folder, for `meshsim replay`."),
 ]
 Region = Annotated[
     str,
-    typer.Option(
+    Option(
         "--region",
         help="Run the service demo instead: a service stays over this city for one minute.",
     ),
 ]
 Serve = Annotated[
     str,
-    typer.Option(
+    Option(
         "--serve",
         help="Run the model serving demo instead: satellites over this city classify a stream of "
         "images.",
@@ -85,7 +80,7 @@ Serve = Annotated[
 ]
 Chat = Annotated[
     str,
-    typer.Option(
+    Option(
         "--chat",
         help="Run the chat demo instead: this language model (a folder or a Hugging Face name) "
         "is split across three satellites.",
@@ -93,7 +88,7 @@ Chat = Annotated[
 ]
 Train = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--train",
         help="Run the training demo instead: 16 satellites train a model together, and one of "
         "them is killed.",
@@ -103,11 +98,10 @@ Train = Annotated[
 
 Constellation = Annotated[
     str,
-    typer.Option(
+    Option(
         "--constellation",
         help="Constellation of the demo: iridium, or spacex-odc for a million satellites with "
         "daemons along one path. Default: iridium.",
-        show_default=False,
     ),
 ]
 
@@ -161,7 +155,7 @@ def demo(
             code = _run_constellation(constellation, show, json)
     except KeyboardInterrupt:
         code = 0 if keep else INTERRUPTED
-    raise typer.Exit(code)
+    raise click.exceptions.Exit(code)
 
 
 def _print_progress(started: float, line: str) -> None:
@@ -352,7 +346,7 @@ def _placement(placed: PlaceFacts | None) -> Iterator[str]:
 
 Shards = Annotated[
     int,
-    typer.Option(
+    Option(
         "--shards",
         min=1,
         max=1_000,
@@ -361,16 +355,14 @@ Shards = Annotated[
 ]
 Split = Annotated[
     int,
-    typer.Option("--split", min=1, max=16, help="Split the model into this many pipeline stages."),
+    Option("--split", min=1, max=16, help="Split the model into this many pipeline stages."),
 ]
 
 
 def magika(
     folder: Annotated[
         Path,
-        typer.Argument(
-            metavar="DIR", help="Folder whose files are classified, including subfolders."
-        ),
+        Argument(metavar="DIR", help="Folder whose files are classified, including subfolders."),
     ],
     shards: Shards = 8,
     split: Split = 1,

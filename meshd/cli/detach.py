@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import typer
+import click
 
 from meshd.base.watchdog import REPORT_S, Watchdog
 from meshd.cli.output import NO_OPERATOR_WARNING, print_error
@@ -45,7 +45,7 @@ def fork_daemon(home: Path) -> dict[str, Any] | None:
         return await_start(Client(home, REPORT_S), child, log)
     except _EarlyExit as error:
         print_error(error, "--json" in sys.argv)
-        raise typer.Exit(max(error.status, 1)) from None
+        raise click.exceptions.Exit(max(error.status, 1)) from None
     except KeyboardInterrupt, MeshError:
         _end(child)
         raise

@@ -4,11 +4,10 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
 from meshd.base.intake.places import split_places
 from meshd.base.intake.text import Document, decode
 from meshd.base.names import some_names
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Columns, Home, Json, print_fields, print_records, print_table
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_status, print_warning, working
@@ -26,7 +25,7 @@ CHECKING_S = 600.0
 
 ElementFiles = Annotated[
     list[str] | None,
-    typer.Argument(
+    Argument(
         metavar="[FILE]...",
         help="Files of orbital elements (TLE, OMM) or, for a version, also of ephemerides. "
         "Without files or changes, list the versions and pending updates.",
@@ -34,7 +33,7 @@ ElementFiles = Annotated[
 ]
 EffectiveAt = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Time at which the change takes effect, such as 2026-06-28T12:10:00Z. It must be a "
         "multiple of ten minutes. Default for a version: as soon as possible.",
@@ -42,29 +41,29 @@ EffectiveAt = Annotated[
 ]
 Publish = Annotated[
     bool,
-    typer.Option("--publish", help="Publish a version of the sky, signed with this node's key."),
+    Option("--publish", help="Publish a version of the sky, signed with this node's key."),
 ]
 OperatorFolder = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--operator",
         help="Publish a version of the sky, signed with the key in this operator folder.",
     ),
 ]
 DryRun = Annotated[
-    bool, typer.Option("--dry-run", help="Show what the version would change, and publish nothing.")
+    bool, Option("--dry-run", help="Show what the version would change, and publish nothing.")
 ]
-Add = Annotated[bool, typer.Option("--add", help="Add the satellites that the sky lacks.")]
+Add = Annotated[bool, Option("--add", help="Add the satellites that the sky lacks.")]
 Complete = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--complete",
         help="The files list all of your satellites: add the new ones and retire the missing ones.",
     ),
 ]
 Force = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--force",
         help="Take orbits that are older than those in effect, and retire any number of "
         "satellites.",
@@ -72,7 +71,7 @@ Force = Annotated[
 ]
 NewStations = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--stations",
         help="Ground stations to add or move: city names, a point as NAME=LAT,LON,METRES, or a "
         "CSV or GeoJSON file. Can be repeated.",
@@ -80,11 +79,11 @@ NewStations = Annotated[
 ]
 Closed = Annotated[
     list[str] | None,
-    typer.Option("--close", metavar="NAME", help="Ground station to remove. Can be repeated."),
+    Option("--close", metavar="NAME", help="Ground station to remove. Can be repeated."),
 ]
 Bookings = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--bookings",
         metavar="FILE",
         help="Passes to book: a CSV file with station,satellite,start,end, an ION or HDTN "
@@ -93,13 +92,13 @@ Bookings = Annotated[
 ]
 Cancelled = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--cancel-bookings", metavar="FILE", help="Booked passes to cancel, in the same formats."
     ),
 ]
 Released = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--release",
         metavar="NAME",
         help="Ground station that loses its bookings and may use every pass again.",
@@ -107,7 +106,7 @@ Released = Annotated[
 ]
 Withdrawn = Annotated[
     int | None,
-    typer.Option("--withdraw", metavar="N", help="Number of your pending version to withdraw."),
+    Option("--withdraw", metavar="N", help="Number of your pending version to withdraw."),
 ]
 
 

@@ -3,9 +3,8 @@
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
 from meshd.base.names import not_found
+from meshd.base.options import Argument
 from meshd.cli.output import Json, print_records, print_result
 
 FOLDERS = (
@@ -19,7 +18,7 @@ FOLDERS = (
 
 Name = Annotated[
     str | None,
-    typer.Argument(metavar="[NAME]", help="Name of the file. Default: list all example files."),
+    Argument(metavar="[NAME]", help="Name of the file. Default: list all example files."),
 ]
 
 

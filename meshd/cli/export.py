@@ -7,9 +7,10 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 
 from meshd.base.intake.places import split_places
+from meshd.base.options import Argument, Option
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
     BookingFiles,
@@ -51,7 +52,7 @@ FORMAT_HELP = f"Output format: {', '.join(f'{name} ({text})' for name, text in F
 
 Span = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--for",
         help="Length of the period to export, such as 200s or 1h. Default: 10m, or all of a "
         "--plan.",
@@ -59,14 +60,14 @@ Span = Annotated[
 ]
 Step = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--step",
         help="Interval between forwarding states. Only for the hypatia format. Default: 100ms.",
     ),
 ]
 Output = Annotated[
     str,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="File to write, or - for stdout. The hypatia format needs a new or empty folder.",
@@ -75,8 +76,8 @@ Output = Annotated[
 
 
 def export(
-    command: typer.Context,
-    format_: Annotated[str, typer.Argument(metavar="FORMAT", help=FORMAT_HELP)],
+    command: click.Context,
+    format_: Annotated[str, Argument(metavar="FORMAT", help=FORMAT_HELP)],
     start: Start = None,
     duration: Span = None,
     step: Step = None,

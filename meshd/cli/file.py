@@ -4,8 +4,7 @@ import os
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.blob import content_of
 from meshd.cli.output import (
     Home,
@@ -35,11 +34,11 @@ _PATTERN_HELP = "A name, a folder, or a pattern with [a-z], ?, * or **. Quote it
 
 def publish(
     file: Annotated[
-        Path, typer.Argument(metavar="FILE", help="File to publish, or - to read from stdin.")
+        Path, Argument(metavar="FILE", help="File to publish, or - to read from stdin.")
     ],
     name: Annotated[
         str | None,
-        typer.Option(
+        Option(
             "--name", help="Name to publish it under, such as camera/1.png. Default: its own name."
         ),
     ] = None,
@@ -64,10 +63,10 @@ def publish(
 
 
 def ls(
-    pattern: Annotated[str, typer.Argument(metavar="[PATTERN]", help=_PATTERN_HELP)] = "*",
+    pattern: Annotated[str, Argument(metavar="[PATTERN]", help=_PATTERN_HELP)] = "*",
     node: Annotated[
         list[str] | None,
-        typer.Option(
+        Option(
             "--on",
             help="List only the files of this node. Can be repeated. Default: all nodes.",
             autocompletion=complete_node,
@@ -121,7 +120,7 @@ def _seen(holder: dict[str, Any]) -> str:
 
 
 def rm(
-    pattern: Annotated[str, typer.Argument(metavar="PATTERN", help=_PATTERN_HELP)],
+    pattern: Annotated[str, Argument(metavar="PATTERN", help=_PATTERN_HELP)],
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -141,32 +140,30 @@ def rm(
 
 Folder = Annotated[
     Path | None,
-    typer.Argument(
+    Argument(
         metavar="[FOLDER]",
         help="Folder to watch. Without it, the watched folders and their pending files are listed.",
     ),
 ]
 Prefix = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--prefix", help="Path under which its files are published. Default: the folder's name."
     ),
 ]
 Move = Annotated[
-    bool, typer.Option("--move", help="Delete each file from the folder once it is published.")
+    bool, Option("--move", help="Delete each file from the folder once it is published.")
 ]
 Settle = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--settle",
         metavar="DURATION",
         parser=seconds_between(0.1, 3_600),
         help="Time for which a file must stay unchanged before it is published. Default: 2s.",
     ),
 ]
-Stop = Annotated[
-    bool, typer.Option("--stop", help="Stop watching the folder. Its files stay published.")
-]
+Stop = Annotated[bool, Option("--stop", help="Stop watching the folder. Its files stay published.")]
 
 
 def watch(

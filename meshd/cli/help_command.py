@@ -2,19 +2,20 @@
 
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument
 from meshd.cli import build_app
 from meshd.cli.output import TABLE_COLUMNS
 from meshd.host.adapters.terminal import print_line
 
 Words = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[COMMAND]...", help="Command to explain. Default: list all commands."),
+    Argument(metavar="[COMMAND]...", help="Command to explain. Default: list all commands."),
 ]
 
 
-def help_(context: typer.Context, words: Words = None) -> None:
+def help_(context: click.Context, words: Words = None) -> None:
     """List every command, or explain one.
 
     Example: meshd help job run
@@ -22,7 +23,7 @@ def help_(context: typer.Context, words: Words = None) -> None:
     if words:
         build_app(*words[:2])([*words, "--help"], prog_name="meshd", standalone_mode=False)
         return
-    program: Any = typer.main.get_command(build_app(only_lists=True))
+    program: Any = build_app(only_lists=True)
     commands = {
         f"{word} {verb}".strip(): command
         for word, group in program.commands.items()

@@ -12,9 +12,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
+import click
 import msgspec
-import typer
 
+from meshd.base.options import Option
 from meshd.cli.model import Name
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import FAILED, Home, Json, format_count, format_ms
@@ -48,7 +49,7 @@ FRAME = "frame"
 
 Input = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--input",
         help="Input file: arrays as .npy, .npz or .json, or a text file with the prompt for a "
         "language model.",
@@ -56,7 +57,7 @@ Input = Annotated[
 ]
 Stream = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--stream",
         help="Send each row of --input as a separate request (a frame). Without --input, read "
         "the frames from stdin.",
@@ -64,7 +65,7 @@ Stream = Annotated[
 ]
 Rate = Annotated[
     float,
-    typer.Option(
+    Option(
         "--rate",
         min=0,
         help="Frames to send per second with --stream; 0 sends them as soon as they are read.",
@@ -72,14 +73,14 @@ Rate = Annotated[
 ]
 Latest = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--latest",
         help="Drop waiting frames in favour of the newest one when the model cannot keep up.",
     ),
 ]
 Window = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--window",
         min=1,
         max=64,
@@ -89,7 +90,7 @@ Window = Annotated[
 ]
 Output = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="Write the outputs of all frames to this .npz, .json or .csv file. With --stream, it "
@@ -98,17 +99,17 @@ Output = Annotated[
     ),
 ]
 Prompt = Annotated[
-    str | None, typer.Option("--prompt", help="Prompt for a language model, or a text to embed.")
+    str | None, Option("--prompt", help="Prompt for a language model, or a text to embed.")
 ]
 Tokens = Annotated[
     int,
-    typer.Option(
+    Option(
         "--max-tokens", min=1, help="Maximum number of tokens that a language model may generate."
     ),
 ]
 Temperature = Annotated[
     float,
-    typer.Option(
+    Option(
         "--temperature",
         min=0,
         max=2,
@@ -246,7 +247,7 @@ def _show(
         raise
     _finish(tally, kept, output, is_stream=is_stream)
     if tally.refused:
-        raise typer.Exit(FAILED)
+        raise click.exceptions.Exit(FAILED)
 
 
 def _check_ending(path: Path) -> None:

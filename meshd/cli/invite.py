@@ -13,8 +13,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
+from meshd.base.options import Option
 from meshd.cli.operator import (
     LIFETIME_HELP,
     At,
@@ -41,17 +40,17 @@ if TYPE_CHECKING:
     from meshd.core.trust.policy import TrustPolicy
 
 Lifetime = Annotated[
-    str, typer.Option("--lifetime", help="Lifetime of the token, such as 1h; at most 7d.")
+    str, Option("--lifetime", help="Lifetime of the token, such as 1h; at most 7d.")
 ]
 CertificateLifetime = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--certificate-lifetime", help=f"Lifetime of the new node's certificate, {LIFETIME_HELP}"
     ),
 ]
 Addresses = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--address",
         help="Address at which the new node reaches this daemon, as HOST:PORT or a multiaddr. Can "
         "be repeated. Default: the addresses that the daemon announces.",

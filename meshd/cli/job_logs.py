@@ -3,8 +3,7 @@
 from collections.abc import Iterator
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Option
 from meshd.cli.job import JobName
 from meshd.cli.job_log_lines import whole_lines
 from meshd.cli.job_words import shard_name
@@ -16,11 +15,11 @@ from meshd.host.adapters.terminal import print_json, print_line, print_status
 def logs(
     job: JobName,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Keep printing new output until the job ends.")
+        bool, Option("--follow", "-f", help="Keep printing new output until the job ends.")
     ] = False,
     shard: Annotated[
         int | None,
-        typer.Option(
+        Option(
             "--shard",
             min=0,
             help="Show only the shard with this index, counted from 0. Default: all shards.",

@@ -2,9 +2,8 @@
 
 from typing import Annotated, Any
 
-import typer
-
 from meshd.base.names import some_names
+from meshd.base.options import Option
 from meshd.cli.job_words import awaited_by
 from meshd.cli.output import Columns, Home, Json, print_records, user_column
 from meshd.client.connection import Client
@@ -13,7 +12,7 @@ from meshd.host.adapters.terminal import print_warning
 
 Statuses = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--status",
         metavar="STATUS",
         help="List only jobs with this status: running, completed, failed, cancelled or unknown. "
@@ -22,7 +21,7 @@ Statuses = Annotated[
 ]
 Pattern = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--name",
         metavar="PATTERN",
         help="List only jobs whose name or id matches, such as 'nightly-*'.",
@@ -30,20 +29,18 @@ Pattern = Annotated[
 ]
 User = Annotated[
     str | None,
-    typer.Option(
-        "--user", metavar="USER", help="List only the jobs of the user with this name or id."
-    ),
+    Option("--user", metavar="USER", help="List only the jobs of the user with this name or id."),
 ]
 Since = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--since",
         metavar="TIME",
         help="List only jobs submitted since this time, or within this duration, such as 2h.",
     ),
 ]
 Limit = Annotated[
-    int | None, typer.Option("--limit", min=1, help="List at most this number of the newest jobs.")
+    int | None, Option("--limit", min=1, help="List at most this number of the newest jobs.")
 ]
 
 

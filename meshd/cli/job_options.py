@@ -6,8 +6,7 @@ from functools import wraps
 from inspect import Signature, signature
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Option
 from meshd.cli.job import (
     JobId,
     Reuse,
@@ -19,7 +18,7 @@ from protocols.jobspec import DEFAULT_PRIORITY
 
 Shards = Annotated[
     int,
-    typer.Option(
+    Option(
         "--shards",
         help="Number of parallel copies (shards) to run. {shard} in an argument is replaced "
         "by the index of the copy, counted from 0.",
@@ -27,19 +26,17 @@ Shards = Annotated[
 ]
 Deadline = Annotated[
     str,
-    typer.Option(
+    Option(
         "--deadline", help="Time limit for the job, such as 90s or 5m. --timeout means the same."
     ),
 ]
 Detach = Annotated[
     bool,
-    typer.Option(
-        "--detach", "-d", help="Print the job's id and return without waiting for its output."
-    ),
+    Option("--detach", "-d", help="Print the job's id and return without waiting for its output."),
 ]
 Stdin = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--stdin",
         "-i",
         help="Read standard input to its end and send it to the command, split by lines among the "
@@ -48,11 +45,11 @@ Stdin = Annotated[
 ]
 KeepGoing = Annotated[
     bool,
-    typer.Option("--keep-going", help="Let the other shards finish after a shard has failed."),
+    Option("--keep-going", help="Let the other shards finish after a shard has failed."),
 ]
 Publish = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--publish",
         metavar="PREFIX",
         help="Publish the outputs under this prefix on the nodes that made them, for later jobs.",
@@ -60,7 +57,7 @@ Publish = Annotated[
 ]
 PublishCopies = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--publish-copies",
         min=1,
         max=2,
@@ -69,7 +66,7 @@ PublishCopies = Annotated[
 ]
 Speculate = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--speculate",
         help="Start a backup copy of a shard that is much slower than the others. The program must "
         "be safe to run twice at once.",
@@ -77,7 +74,7 @@ Speculate = Annotated[
 ]
 Priority = Annotated[
     int,
-    typer.Option(
+    Option(
         "--priority",
         min=0,
         max=9,
@@ -86,7 +83,7 @@ Priority = Annotated[
 ]
 Title = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--name",
         metavar="NAME",
         help="Name of the job in listings, which need not be unique. Default: the program's name.",
@@ -94,7 +91,7 @@ Title = Annotated[
 ]
 Region = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--region",
         metavar="PLACE",
         help="Run only on nodes that are over this region: a name from meshd region catalog, a "
@@ -103,7 +100,7 @@ Region = Annotated[
 ]
 Radius = Annotated[
     float | None,
-    typer.Option("--radius-km", help="Radius of the region, in kilometres. Default: 1000."),
+    Option("--radius-km", help="Radius of the region, in kilometres. Default: 1000."),
 ]
 
 

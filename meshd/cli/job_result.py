@@ -12,8 +12,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Option
 from meshd.cli.job import JobName
 from meshd.cli.job_reuse import describe_reuse
 from meshd.cli.out_option import is_stdout
@@ -42,7 +41,7 @@ from protocols.errors import InputError, MeshError
 
 Output = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="File to write the combined results to, - for stdout, or FOLDER/ (with the slash) "
@@ -51,7 +50,7 @@ Output = Annotated[
 ]
 Outputs = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--out-files",
         metavar="DIR",
         help="Folder for the other files that the programs wrote to out/. Each shard gets a "
@@ -60,7 +59,7 @@ Outputs = Annotated[
 ]
 Partial = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--partial",
         help="Fetch the results of the finished shards even if the job is still running, has "
         "failed or was cancelled.",

@@ -2,8 +2,7 @@
 
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Home, Json, format_bytes, format_count
 from meshd.client.connection import Client, job_path
 from meshd.client.options.completion import complete_job
@@ -12,16 +11,15 @@ from protocols.errors import InputError
 
 JobNames = Annotated[
     list[str] | None,
-    typer.Argument(
+    Argument(
         metavar="[ID]...",
         help="Ids of the jobs, or unique prefixes of the ids.",
         autocompletion=complete_job,
-        show_default=False,
     ),
 ]
 Ended = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--ended",
         help="Delete every ended job that this node accepted or leads, and the results of all "
         "ended jobs on this node.",
@@ -30,7 +28,7 @@ Ended = Annotated[
 
 Force = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--force",
         help="Delete the named jobs, or their incomplete results, although this node cannot tell "
         "whether they have ended. With --outputs, remove outputs whose job has no record here.",
@@ -39,7 +37,7 @@ Force = Annotated[
 
 Outputs = Annotated[
     bool,
-    typer.Option("--outputs", help="Remove the jobs' published outputs too, on all holders."),
+    Option("--outputs", help="Remove the jobs' published outputs too, on all holders."),
 ]
 
 

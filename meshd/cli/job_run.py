@@ -9,9 +9,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
 from meshd.base.intake.documents import ParsedDocument
+from meshd.base.options import Option
 from meshd.cli.job import (
     Strict,
     StrictTimeout,
@@ -53,7 +52,7 @@ Completion = Callable[[BuiltJob], None] | None
 
 Published = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--published",
         metavar="PATTERN",
         help="Run one shard for each published file that matches, with the file as its standard "
@@ -62,7 +61,7 @@ Published = Annotated[
 ]
 Predecessor = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--outputs-of",
         metavar="JOB",
         help="Wait until this job has completed, and run one shard for each file that it has "
@@ -71,13 +70,11 @@ Predecessor = Annotated[
 ]
 Gather = Annotated[
     bool,
-    typer.Option(
-        "--gather", help="Run one shard that reads all files of --outputs-of, as for a sum."
-    ),
+    Option("--gather", help="Run one shard that reads all files of --outputs-of, as for a sum."),
 ]
 PublishedOn = Annotated[
     Texts,
-    typer.Option(
+    Option(
         "--published-on",
         metavar="NODE",
         help="Match only the files of this node. Can be repeated. Default: all nodes.",
@@ -86,7 +83,7 @@ PublishedOn = Annotated[
 ]
 PartialInputs = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--partial",
         help="Run on the files that --published matches now, with a warning, even if some are "
         "known to be missing or to repeat others.",

@@ -12,8 +12,8 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
+import click
 import trio
-import typer
 
 from meshd.cli.config import remember
 from meshd.cli.detach import POLL_S
@@ -174,7 +174,7 @@ def _read_token() -> JoinToken:
     Reading stops at the end of the token, because `meshd operator invite` keeps its pipe open.
     """
     if sys.stdin.isatty():
-        return parse_token(typer.prompt("token", hide_input=True, err=True))
+        return parse_token(click.prompt("token", hide_input=True, err=True))
     data = b""
     while line := sys.stdin.buffer.readline(TOKEN_BYTES_MAX - len(data)):
         data += line
@@ -222,7 +222,7 @@ def _start(command: list[str]) -> None:
         replace_process(command, environment)
     if code := subprocess.run(command, env=environment, check=False).returncode:
         print_status("this node is certified: correct the error, and run meshd up again")
-        raise typer.Exit(code)
+        raise click.exceptions.Exit(code)
 
 
 def _await_link(home: Path, address: str) -> None:

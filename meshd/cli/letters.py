@@ -9,8 +9,7 @@ from base64 import b64encode
 from pathlib import Path
 from typing import Annotated, BinaryIO
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.base.units import parse_seconds
 from meshd.cli.connect import NodeName
 from meshd.cli.output import Columns, Home, Json, format_bytes, print_outcome, print_records
@@ -24,7 +23,7 @@ from protocols.letter import INBOX
 
 Port = Annotated[
     str,
-    typer.Option(
+    Option(
         "--port",
         "-p",
         help="Name of the mailbox on the receiving node. Sender and receiver must use the same "
@@ -33,7 +32,7 @@ Port = Annotated[
 ]
 Stream = Annotated[
     str,
-    typer.Option(
+    Option(
         "--stream",
         help="Name of an ordered stream: letters with the same stream name are read in the "
         "order in which they were sent. Default: no ordering.",
@@ -41,7 +40,7 @@ Stream = Annotated[
 ]
 Lifetime = Annotated[
     str,
-    typer.Option(
+    Option(
         "--lifetime",
         help="Time for which delivery is retried before the letter expires, such as 90s or 1h.",
     ),
@@ -50,25 +49,21 @@ Lifetime = Annotated[
 
 def send(
     node: NodeName,
-    text: Annotated[
-        str | None, typer.Argument(help="Text to send. Default: read from stdin.")
-    ] = None,
+    text: Annotated[str | None, Argument(help="Text to send. Default: read from stdin.")] = None,
     file: Annotated[
         Path | None,
-        typer.Option("--file", "-f", help="Send the contents of this file instead of a text."),
+        Option("--file", "-f", help="Send the contents of this file instead of a text."),
     ] = None,
     port: Port = INBOX,
     stream: Stream = "",
     lifetime: Lifetime = "7d",
     wait: Annotated[
         bool,
-        typer.Option(
-            "--wait/--no-wait", help="Wait until the destination node has stored the letter."
-        ),
+        Option("--wait/--no-wait", help="Wait until the destination node has stored the letter."),
     ] = True,
     urgent: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--urgent",
             help="Overtake ordinary letters, except earlier ones of the same stream. The letter "
             "may have up to 4 KiB.",
@@ -118,19 +113,17 @@ def recv(
     port: Port = INBOX,
     count: Annotated[
         int | None,
-        typer.Option(
-            "--count", "-c", min=1, help="Exit after this many letters. Default: no limit."
-        ),
+        Option("--count", "-c", min=1, help="Exit after this many letters. Default: no limit."),
     ] = None,
     timeout: Annotated[
         str,
-        typer.Option(
+        Option(
             "--timeout",
             help="Exit if no letter arrives for this long, such as 30s. Default: wait forever.",
         ),
     ] = "",
     raw: Annotated[
-        bool, typer.Option("--raw", help="Print only the body of each letter, unchanged.")
+        bool, Option("--raw", help="Print only the body of each letter, unchanged.")
     ] = False,
     home: Home = None,
     json: Json = False,
@@ -192,7 +185,7 @@ def ls(home: Home = None, json: Json = False) -> None:
 def rm(
     number: Annotated[
         int,
-        typer.Argument(
+        Argument(
             min=1,
             help="Number of the letter in this node's mailbox, as `meshd resident show` gives it.",
         ),

@@ -10,8 +10,7 @@ import time
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.base.units import format_rate, parse_duration, parse_rate
 from meshd.cli.config import check_shares
 from meshd.cli.local_launch import launch
@@ -39,7 +38,7 @@ from protocols.errors import InputError
 
 ParentHome = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--home",
         help="Folder whose subfolder local-mesh contains the daemons' homes. Default: "
         "$MESHD_HOME, or ~/.local/share/meshd.",
@@ -47,17 +46,16 @@ ParentHome = Annotated[
 ]
 Slots = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--slots",
         min=1,
         max=4_096,
         help="Number of shards that each daemon runs at once. Default: 1.",
-        show_default=False,
     ),
 ]
 CountOrFile = Annotated[
     str | None,
-    typer.Argument(
+    Argument(
         metavar="COUNT|FILE",
         help=f"Number of daemons, from 1 to {LOCAL_NODES_MAX}, or a scenario file with members "
         "and cables, or with orbits. Default: 3, or the mesh that exists.",
@@ -65,7 +63,7 @@ CountOrFile = Annotated[
 ]
 TopologyFlag = Annotated[
     TopologyName | None,
-    typer.Option(
+    Option(
         "--topology",
         help="Links between the daemons. The centre of a star is node-1, and a grid is filled row "
         "by row. Default: each daemon links to the four before it.",
@@ -73,18 +71,18 @@ TopologyFlag = Annotated[
 ]
 Speed = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--speed",
         help="Mission seconds per real second for a scenario with orbits, at most "
         f"{LOCAL_SPEED_MAX}. Default: 1, or the speed of the mesh that exists.",
     ),
 ]
-SandboxFlag = Annotated[str | None, typer.Option("--sandbox", help=SETTINGS["sandbox"])]
-ShareFlag = Annotated[list[str] | None, typer.Option("--share", help=SETTINGS["share"])]
-OneEnd = Annotated[str, typer.Argument(metavar="NODE", help="Name of one end of the link.")]
-OtherEnd = Annotated[str, typer.Argument(metavar="PEER", help="Name of the other end.")]
+SandboxFlag = Annotated[str | None, Option("--sandbox", help=SETTINGS["sandbox"])]
+ShareFlag = Annotated[list[str] | None, Option("--share", help=SETTINGS["share"])]
+OneEnd = Annotated[str, Argument(metavar="NODE", help="Name of one end of the link.")]
+OtherEnd = Annotated[str, Argument(metavar="PEER", help="Name of the other end.")]
 Nodes = Annotated[
-    list[str], typer.Argument(metavar="NODE...", help="Names of nodes, or patterns such as '*'.")
+    list[str], Argument(metavar="NODE...", help="Names of nodes, or patterns such as '*'.")
 ]
 
 
@@ -230,10 +228,10 @@ def slow(
     peer: OtherEnd,
     delay: Annotated[
         str | None,
-        typer.Option("--delay", help="One-way delay, such as 100ms. Default: unchanged."),
+        Option("--delay", help="One-way delay, such as 100ms. Default: unchanged."),
     ] = None,
     rate: Annotated[
-        str | None, typer.Option("--rate", help="Data rate, such as 1Mb/s. Default: unchanged.")
+        str | None, Option("--rate", help="Data rate, such as 1Mb/s. Default: unchanged.")
     ] = None,
     home: ParentHome = None,
     json: Json = False,
@@ -268,7 +266,7 @@ def cut(node: OneEnd, peer: OtherEnd, home: ParentHome = None, json: Json = Fals
 def heal(
     ends: Annotated[
         list[str] | None,
-        typer.Argument(metavar="NODE PEER", help="The two ends of a link. Default: all links."),
+        Argument(metavar="NODE PEER", help="The two ends of a link. Default: all links."),
     ] = None,
     home: ParentHome = None,
     json: Json = False,
@@ -349,9 +347,9 @@ def _print_change(
 
 
 def exec_(
-    node: Annotated[str, typer.Argument(metavar="NODE", help="Name of the node.")],
+    node: Annotated[str, Argument(metavar="NODE", help="Name of the node.")],
     command: Annotated[
-        list[str], typer.Argument(metavar="COMMAND...", help="Program and arguments, after --.")
+        list[str], Argument(metavar="COMMAND...", help="Program and arguments, after --.")
     ],
     home: ParentHome = None,
 ) -> None:
@@ -384,10 +382,10 @@ def exec_(
 def logs(
     nodes: Annotated[
         list[str] | None,
-        typer.Argument(metavar="NODE...", help="Names of nodes, or patterns. Default: all nodes."),
+        Argument(metavar="NODE...", help="Names of nodes, or patterns. Default: all nodes."),
     ] = None,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Keep printing new lines until Ctrl-C.")
+        bool, Option("--follow", "-f", help="Keep printing new lines until Ctrl-C.")
     ] = False,
     home: ParentHome = None,
     json: Json = False,

@@ -2,8 +2,7 @@
 
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.output import (
     Columns,
     Home,
@@ -23,7 +22,7 @@ HANDOVERS_SHOWN = 10
 
 Name = Annotated[
     str,
-    typer.Argument(
+    Argument(
         metavar="MODEL",
         help="Name of a served model, as listed by `meshd model ls`.",
         autocompletion=complete_model,
@@ -155,7 +154,7 @@ def rollback_text(model: dict[str, Any]) -> str:
 def endpoint(
     port: Annotated[
         int | None,
-        typer.Option(
+        Option(
             "--port",
             min=0,
             max=65_535,
@@ -163,7 +162,7 @@ def endpoint(
         ),
     ] = None,
     new_key: Annotated[
-        bool, typer.Option("--new-key", help="Generate a new API key and invalidate the old one.")
+        bool, Option("--new-key", help="Generate a new API key and invalidate the old one.")
     ] = False,
     home: Home = None,
     json: Json = False,

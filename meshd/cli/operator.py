@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
 import msgspec
-import typer
 
+from meshd.base.options import Argument, Option
 from meshd.cli.output import (
     Columns,
     Json,
@@ -58,7 +58,7 @@ ID_BYTES_MAX = 1 << 16
 
 Folder: TypeAlias = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--operator",
         help="Folder with the operator's key, from `meshd operator init`. "
         f"Default: ${FOLDER_VARIABLE}, or else your personal operator.",
@@ -66,7 +66,7 @@ Folder: TypeAlias = Annotated[
 ]
 At: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Time to use as the present, such as 2026-06-28T12:00:00Z, for a mesh whose mission "
         "clock differs from real time. Default: now.",
@@ -74,14 +74,14 @@ At: TypeAlias = Annotated[
 ]
 Site: TypeAlias = Annotated[
     str,
-    typer.Option(
+    Option(
         "--site",
         help="Satellite or ground station that the node is certified to be. Default: none.",
     ),
 ]
 Roles: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--role",
         help="Role to grant. A node with the role `elements` may publish orbital elements "
         "for all of the operator's satellites. Default: none, or `elements` if the operator is "
@@ -89,7 +89,7 @@ Roles: TypeAlias = Annotated[
     ),
 ]
 Lifetime: TypeAlias = Annotated[
-    str | None, typer.Option("--lifetime", help=f"Lifetime of the certificate, {LIFETIME_HELP}")
+    str | None, Option("--lifetime", help=f"Lifetime of the certificate, {LIFETIME_HELP}")
 ]
 
 
@@ -106,14 +106,14 @@ def folder_of(given: Path | None, home: Path | None = None) -> Path:
 
 def init(
     folder: Annotated[
-        Path, typer.Argument(help="New folder for the operator's private key. Keep it safe.")
+        Path, Argument(help="New folder for the operator's private key. Keep it safe.")
     ],
     name: Annotated[
-        str, typer.Option("--name", help="Name of the operator. Default: the name of the folder.")
+        str, Option("--name", help="Name of the operator. Default: the name of the folder.")
     ] = "",
     satellites: Annotated[
         str,
-        typer.Option(
+        Option(
             "--satellites",
             help="Comma-separated names or wildcard patterns of the satellites that the operator "
             "owns, such as 'ONE-*'.",

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Annotated, Any, TypeAlias
 
 import msgspec
-import typer
 
+from meshd.base.options import Argument, Option
 from meshd.cli.operator import FOLDER_VARIABLE, folder_of, publish_statements
 from meshd.cli.output import Columns, Home, Json, print_outcome, print_records
 from meshd.client.connection import Client
@@ -17,7 +17,7 @@ from protocols.outage import SCHEDULE_TTL_NS, OutageSchedule
 
 Operator: TypeAlias = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--operator",
         help="Folder with the key of the node's operator, who then signs the change. "
         f"Default: ${FOLDER_VARIABLE}, or else the daemon for itself and your personal operator "
@@ -27,26 +27,26 @@ Operator: TypeAlias = Annotated[
 
 
 def add(
-    node: Annotated[str, typer.Argument(metavar="NODE", help="Name, site or id of the node.")],
+    node: Annotated[str, Argument(metavar="NODE", help="Name, site or id of the node.")],
     at: Annotated[
         str,
-        typer.Option(
+        Option(
             "--at",
             metavar="TIME",
             help="Start of the outage: 2026-06-28T12:00:00Z, or +5m from now.",
         ),
     ],
     duration: Annotated[
-        str, typer.Option("--for", metavar="DURATION", help="Length of the outage, such as 10m.")
+        str, Option("--for", metavar="DURATION", help="Length of the outage, such as 10m.")
     ],
     lasers_only: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--lasers-only",
             help="Keep the satellite's links to the ground, and its standing links.",
         ),
     ] = False,
-    reason: Annotated[str, typer.Option("--reason", help="Text to list with the outage.")] = "",
+    reason: Annotated[str, Option("--reason", help="Text to list with the outage.")] = "",
     operator: Operator = None,
     home: Home = None,
     json: Json = False,
@@ -90,9 +90,7 @@ def ls(home: Home = None, json: Json = False) -> None:
 def cancel(
     which: Annotated[
         str,
-        typer.Argument(
-            metavar="WHICH", help="Id of an outage, or a node to cancel all of its outages."
-        ),
+        Argument(metavar="WHICH", help="Id of an outage, or a node to cancel all of its outages."),
     ],
     operator: Operator = None,
     home: Home = None,

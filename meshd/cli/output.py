@@ -11,9 +11,10 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Annotated, Any, TypeAlias
 
-import typer
+import click
 
 from meshd.base.escaping import for_terminal
+from meshd.base.options import Option
 from meshd.base.units import parse_number_or_seconds
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.adapters.output_file import is_stream
@@ -24,19 +25,17 @@ from protocols.errors import InputError, MeshError, NotFound
 
 Home: TypeAlias = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--home",
         help="Home folder of the daemon, which holds its key, settings and data. Default: "
         "$MESHD_HOME, or ~/.local/share/meshd.",
     ),
 ]
-Json: TypeAlias = Annotated[
-    bool, typer.Option("--json", help="Print the result as JSON on stdout.")
-]
+Json: TypeAlias = Annotated[bool, Option("--json", help="Print the result as JSON on stdout.")]
 
 Constellation: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--constellation",
         help="Constellation to compute with, without a daemon: a preset from `meshd "
         "constellations`, or a code such as D:550:53:1584/72/1.",
@@ -44,7 +43,7 @@ Constellation: TypeAlias = Annotated[
 ]
 Catalog: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--catalog",
         help="File or folder of orbits to compute with, without a daemon: TLE, OMM, OEM or "
         "operators' ephemerides. Can be repeated.",
@@ -52,7 +51,7 @@ Catalog: TypeAlias = Annotated[
 ]
 BookingFiles: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--bookings",
         help="File of booked passes to compute with, without a daemon, as for `meshd up`. Its "
         "stations must be named too. Can be repeated.",
@@ -60,7 +59,7 @@ BookingFiles: TypeAlias = Annotated[
 ]
 PlanFile: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--plan",
         help="Contact plan in the format of NASA's ION or HDTN to compute with instead of "
         "orbits, without a daemon.",
@@ -68,7 +67,7 @@ PlanFile: TypeAlias = Annotated[
 ]
 Stations: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--stations",
         help="Ground stations: comma-separated city names, a point as NAME=LAT,LON,METRES, or a "
         "CSV or GeoJSON file. Can be repeated.",
@@ -76,7 +75,7 @@ Stations: TypeAlias = Annotated[
 ]
 LinkRules: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--link",
         help="Override one link rule of the given constellation or catalogue, as KEY=VALUE, such "
         "as isl=fitted. Can be repeated.",
@@ -84,7 +83,7 @@ LinkRules: TypeAlias = Annotated[
 ]
 Isl: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--isl",
         help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
         "none, or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
@@ -92,11 +91,11 @@ Isl: TypeAlias = Annotated[
 ]
 Terminals: TypeAlias = Annotated[
     int | None,
-    typer.Option("--terminals", help="Number of laser terminals on each satellite. Default: 4."),
+    Option("--terminals", help="Number of laser terminals on each satellite. Default: 4."),
 ]
 Ground: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--ground",
         help="Satellites that a ground station links to: all (every one in view), highest (by "
         "elevation), longest (by time in view) or fair (each in turn). A lattice takes all or "
@@ -105,7 +104,7 @@ Ground: TypeAlias = Annotated[
 ]
 Antennas: TypeAlias = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--antennas",
         help="Number of satellites that a ground station links to at once with --ground highest, "
         "longest or fair. Default: 1.",
@@ -113,7 +112,7 @@ Antennas: TypeAlias = Annotated[
 ]
 Start: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. In an imported "
         "plan, +20m counts as the plan's own times do. Default: now.",
@@ -127,7 +126,7 @@ def seconds_between(least: float, most: float) -> Callable[[str], float]:
     def parse(text: str) -> float:
         seconds = parse_number_or_seconds(text)
         if not least <= seconds <= most:
-            raise typer.BadParameter(f"{text} is not between {least:g} and {most:g} seconds")
+            raise click.BadParameter(f"{text} is not between {least:g} and {most:g} seconds")
         return seconds
 
     return parse

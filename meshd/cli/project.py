@@ -4,9 +4,10 @@ from collections import Counter
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 
 from meshd.base.names import some_names
+from meshd.base.options import Option
 from meshd.base.units import parse_seconds
 from meshd.cli.output import FAILED, NEEDS_ATTENTION, USAGE, Home, Json, print_error
 from meshd.client.mesh import Mesh
@@ -30,11 +31,11 @@ _DONE = {"start": "started", "update": "updated", "stop": "stopped"}
 
 Folder = Annotated[
     Path,
-    typer.Option("--project", metavar="FOLDER", help="Folder that has the pyproject.toml."),
+    Option("--project", metavar="FOLDER", help="Folder that has the pyproject.toml."),
 ]
 Prune = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--prune",
         help="Stop the project's work that has no table any more. No data is deleted, so work that "
         "returns has its folders, results and state.",
@@ -42,7 +43,7 @@ Prune = Annotated[
 ]
 Timeout = Annotated[
     str,
-    typer.Option("--timeout", help="Maximum time to wait for the trial turn of each service."),
+    Option("--timeout", help="Maximum time to wait for the trial turn of each service."),
 ]
 
 
@@ -62,7 +63,7 @@ def diff(
             plan = Mesh(home).diff(project, prune=prune, warn=print_warning)
     except MeshError as error:
         code = print_error(error, json, by_line=True)
-        raise typer.Exit(USAGE if code == FAILED else code) from None
+        raise click.exceptions.Exit(USAGE if code == FAILED else code) from None
     if json:
         print_json(plan)
     else:
@@ -70,7 +71,7 @@ def diff(
             _print_item(item, f"would be {_DONE.get(item['action'])}")
         _print_total(plan, "would be ")
     if plan["changed"] or plan["needs_attention"]:
-        raise typer.Exit(DIFFERS if plan["changed"] else NEEDS_ATTENTION)
+        raise click.exceptions.Exit(DIFFERS if plan["changed"] else NEEDS_ATTENTION)
 
 
 def apply(
@@ -104,13 +105,13 @@ def apply(
                 project, prune=prune, wait_s=wait_s, warn=print_warning, report=report
             )
     except MeshError as error:
-        raise typer.Exit(print_error(error, json, by_line=True)) from None
+        raise click.exceptions.Exit(print_error(error, json, by_line=True)) from None
     if json:
         print_json(plan)
     else:
         _print_total(plan, "")
     if plan["needs_attention"]:
-        raise typer.Exit(NEEDS_ATTENTION)
+        raise click.exceptions.Exit(NEEDS_ATTENTION)
 
 
 def _print_item(item: dict[str, Any], outcome: str) -> None:

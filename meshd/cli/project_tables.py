@@ -3,15 +3,16 @@
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Option
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.file import ProjectFile, has_table
 from meshd.client.project.keys import WorkKind
 
 ProjectFolder = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--project",
         metavar="FOLDER",
         help="Folder whose pyproject.toml describes the program. Paths are relative to it. "
@@ -21,7 +22,7 @@ ProjectFolder = Annotated[
 
 
 def describe[Group](
-    context: typer.Context, kind: WorkKind, typed: DescribedWork[Group], project: Path | None
+    context: click.Context, kind: WorkKind, typed: DescribedWork[Group], project: Path | None
 ) -> DescribedWork[Group]:
     """Return the work of a command: as it was typed, or from its table with the typed options."""
     if project is None and (typed.program or not has_table(Path(), kind, typed.name)):
@@ -31,7 +32,7 @@ def describe[Group](
     return DescribedWork.from_table(file, kind, typed.name, given, typed.program)
 
 
-def given_options(context: typer.Context) -> list[Any]:
+def given_options(context: click.Context) -> list[Any]:
     """Return the parameters that are on the command line, even if with their default values."""
     sources = (
         (each, context.get_parameter_source(str(each.name))) for each in context.command.params
@@ -39,7 +40,7 @@ def given_options(context: typer.Context) -> list[Any]:
     return [each for each, source in sources if source and source.name == "COMMANDLINE"]
 
 
-def _value(context: typer.Context, option: Any) -> Any:
+def _value(context: click.Context, option: Any) -> Any:
     """Return an option's value in the type that its command gets."""
     value = context.params[option.name]
     if option.multiple:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
-import typer
 
+from meshd.base.options import Argument, Option
 from meshd.cli.output import (
     Catalog,
     Columns,
@@ -45,14 +45,14 @@ _BASES = {
 """Describes each source of the figures on slots."""
 
 Span = Annotated[
-    str, typer.Option("--for", help="Period for which passes are listed, such as 10m or 2h.")
+    str, Option("--for", help="Period for which passes are listed, such as 10m or 2h.")
 ]
 Ahead = Annotated[
-    str, typer.Option("--forecast", help="Length of the forecast of capacity, such as 24h.")
+    str, Option("--forecast", help="Length of the forecast of capacity, such as 24h.")
 ]
 Start = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Only with "
         "--constellation or --catalog. Default: now.",
@@ -60,7 +60,7 @@ Start = Annotated[
 ]
 Slots = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--slots",
         min=1,
         max=1_000_000,
@@ -69,7 +69,7 @@ Slots = Annotated[
 ]
 Origin = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--from",
         metavar="PLACE",
         help="City or LAT,LON from which the round trip is measured, as the lower bound that the "
@@ -77,7 +77,7 @@ Origin = Annotated[
     ),
 ]
 Everything = Annotated[
-    bool, typer.Option("--all", help="List every country and city too, as --json does.")
+    bool, Option("--all", help="List every country and city too, as --json does.")
 ]
 
 
@@ -125,7 +125,7 @@ def catalog(
 
 
 def show(
-    place: Annotated[str, typer.Argument(metavar="PLACE", help=PLACE_HELP)],
+    place: Annotated[str, Argument(metavar="PLACE", help=PLACE_HELP)],
     radius_km: Radius = 1_000.0,
     speed_km_h: Speed = 0.0,
     heading_deg: Heading = 0.0,

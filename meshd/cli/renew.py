@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
-import typer
+import click
 
 from meshd.base.names import fold, not_found
+from meshd.base.options import Argument, Option
 from meshd.cli.delivery import PATH, Row, Wait, await_answers, hand_over, publish_offers, signed_in
 from meshd.cli.operator import At, Folder, folder_of, validity
 from meshd.cli.output import Columns, Home, Json, print_records
@@ -24,20 +25,20 @@ if TYPE_CHECKING:
 
 Nodes: TypeAlias = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[NODE]...", help="Names, sites or ids of the nodes to renew."),
+    Argument(metavar="[NODE]...", help="Names, sites or ids of the nodes to renew."),
 ]
 All: TypeAlias = Annotated[
-    bool, typer.Option("--all", help="Renew every node whose certificate is still valid.")
+    bool, Option("--all", help="Renew every node whose certificate is still valid.")
 ]
 Expiring: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--expiring", help="Renew every node whose certificate ends within this time, such as 30d."
     ),
 ]
 NewLifetime: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--lifetime",
         help="Lifetime of the renewals from now, such as 90d; at most 3650d. Default: that of "
         "each node's last certificate.",
@@ -254,7 +255,7 @@ def report_renewals(rows: Sequence[Row], json: bool) -> None:
         if "waiting" in states:
             print_status("the daemon delivers the rest when it can; see: meshd operator renewals")
     if "refused" in states:
-        raise typer.Exit(1)
+        raise click.exceptions.Exit(1)
 
 
 def _state_text(renewal: Mapping[str, str] | None) -> str:

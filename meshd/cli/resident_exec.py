@@ -3,8 +3,7 @@
 from contextlib import ExitStack
 from typing import Annotated
 
-import typer
-
+from meshd.base.options import Option
 from meshd.base.units import parse_mebibytes, parse_seconds
 from meshd.cli.job import Submission, send_job, wait_for_job
 from meshd.cli.job_options import Deadline, Detach
@@ -21,7 +20,7 @@ from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
 
 Node = Annotated[
-    str, typer.Option("--on", help="Node on which the command runs.", autocompletion=complete_node)
+    str, Option("--on", help="Node on which the command runs.", autocompletion=complete_node)
 ]
 
 

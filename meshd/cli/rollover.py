@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypeAlias
 
 import msgspec
-import typer
 
 from meshd.base.names import some_names
+from meshd.base.options import Argument, Option
 from meshd.cli.delivery import PATH, Wait, await_answers, hand_over, publish_offers, signed_in
 from meshd.cli.operator import ID_BYTES_MAX, Folder, folder_of, publish_records
 from meshd.cli.output import Home, Json, print_outcome, print_result
@@ -34,7 +34,7 @@ CONSENT_PREFIX = "meshd-consent-"
 """The text with which the consent to a merge starts."""
 
 Force: TypeAlias = Annotated[
-    bool, typer.Option("--force", help="Go on despite what the command has refused to risk.")
+    bool, Option("--force", help="Go on despite what the command has refused to risk.")
 ]
 
 
@@ -130,7 +130,7 @@ def retire(
 def accept(
     other: Annotated[
         str,
-        typer.Argument(
+        Argument(
             metavar="KEY", help="The other operator's id, as its `meshd operator show` prints it."
         ),
     ],
@@ -159,9 +159,7 @@ def accept(
 def merge(
     consent: Annotated[
         str,
-        typer.Argument(
-            help="Consent from `meshd operator accept`. A dash reads it from standard input."
-        ),
+        Argument(help="Consent from `meshd operator accept`. A dash reads it from standard input."),
     ],
     operator: Folder = None,
     force: Force = False,

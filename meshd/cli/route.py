@@ -8,10 +8,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 
 from meshd.base.intake.places import split_places
 from meshd.base.names import some_names
+from meshd.base.options import Argument, Option
 from meshd.base.units import format_rate
 from meshd.cli.output import (
     NO_ROUTE,
@@ -39,14 +40,14 @@ from protocols.errors import InputError
 
 Place = Annotated[
     str,
-    typer.Argument(
+    Argument(
         help="Endpoint of the route: a node, a satellite, a city, or LAT,LON such as 67.88,21.07.",
         autocompletion=complete_node,
     ),
 ]
 MorePlaces = Annotated[
     list[str] | None,
-    typer.Argument(
+    Argument(
         metavar="[SOURCE TARGET]...",
         help="Further pairs of endpoints to find routes for.",
         autocompletion=complete_node,
@@ -54,7 +55,7 @@ MorePlaces = Annotated[
 ]
 Constellations = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--constellation",
         help="Constellation to use offline (without a daemon): a preset from `meshd "
         "constellations`, or a code such as D:550:53:1584/72/1. Repeat the option to compare "
@@ -63,20 +64,18 @@ Constellations = Annotated[
 ]
 Csv = Annotated[
     bool,
-    typer.Option(
-        "--csv", help="Print CSV, with one row per path, or one row per sample with --step."
-    ),
+    Option("--csv", help="Print CSV, with one row per path, or one row per sample with --step."),
 ]
 Span = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--timeline",
         help="List every change of the path during a period of this length, such as 200s or 1h.",
     ),
 ]
 Step = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--step",
         help="Sample the --timeline at this interval, such as 100ms or 1s. Default: the exact "
         "time of each change.",
@@ -84,7 +83,7 @@ Step = Annotated[
 ]
 Objective = Annotated[
     str,
-    typer.Option(
+    Option(
         "--by",
         help="Quantity to minimise: delay, hops or energy. With --timeline, `stable` avoids path "
         "changes (see --stay).",
@@ -92,7 +91,7 @@ Objective = Annotated[
 ]
 Stay = Annotated[
     float,
-    typer.Option(
+    Option(
         "--stay",
         help="Percentage by which the current path may be longer than the best one before --by "
         "stable switches paths.",
@@ -100,7 +99,7 @@ Stay = Annotated[
 ]
 Count = Annotated[
     int,
-    typer.Option(
+    Option(
         "--paths",
         help="Number of disjoint paths to find. Their total length is minimised, so the single "
         "shortest path may not be among them.",
@@ -108,13 +107,11 @@ Count = Annotated[
 ]
 Disjoint = Annotated[
     str,
-    typer.Option(
-        "--disjoint", help="Resource that the --paths paths must not share: nodes or links."
-    ),
+    Option("--disjoint", help="Resource that the --paths paths must not share: nodes or links."),
 ]
 Size = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--size",
         help="Predict when a transfer of this size, such as 10GB or 64MiB, arrives, using only "
         "contacts that last long enough to carry it.",
@@ -122,7 +119,7 @@ Size = Annotated[
 ]
 Explain = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--explain",
         help="Show the contacts on the path, waiting times, the next best path, and why "
         "shorter links are not used. A daemon also shows which links are full.",
@@ -130,7 +127,7 @@ Explain = Annotated[
 ]
 Plot = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--plot",
         help="Plot the round-trip time over the --timeline (1h if not given) to this .png, .svg "
         "or .pdf file. Offline only.",
@@ -138,7 +135,7 @@ Plot = Annotated[
 ]
 Routing = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--routing",
         help="Python function to use as the routing rule, as FILE.py:FUNCTION. Offline only.",
     ),
@@ -159,7 +156,7 @@ ABSENT_MAX = 6
 
 
 def route(
-    context: typer.Context,
+    context: click.Context,
     source: Place,
     target: Place,
     more: MorePlaces = None,
@@ -273,7 +270,7 @@ def _conclude(answers: list[dict[str, Any]], options: dict[str, Any]) -> None:
     for answer in answers:
         arrives = answer["transfer"]["arrive"] if "transfer" in answer else answer.get("path")
         if "changes" not in answer and not arrives:
-            raise typer.Exit(NO_ROUTE)
+            raise click.exceptions.Exit(NO_ROUTE)
 
 
 def _print_absent(sites: list[str]) -> None:

@@ -7,8 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.base.python_version import python_version
 from meshd.cli import job_run
 from meshd.cli.job import Submission
@@ -28,18 +27,18 @@ from protocols.platforms import pythons_in
 SCRIPT_BYTES_MAX = 16 << 20
 """Maximum size of a script."""
 
-Script = Annotated[Path, typer.Argument(metavar="SCRIPT", help="Python script to run.")]
+Script = Annotated[Path, Argument(metavar="SCRIPT", help="Python script to run.")]
 Arguments = Annotated[
     Texts,
-    typer.Argument(metavar="[-- ARG...]", help="Arguments for the script, after a double dash."),
+    Argument(metavar="[-- ARG...]", help="Arguments for the script, after a double dash."),
 ]
 Packages = Annotated[
     Texts,
-    typer.Option("--with", help="Further requirement, or the path of a wheel. Can be repeated."),
+    Option("--with", help="Further requirement, or the path of a wheel. Can be repeated."),
 ]
 Version = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--python",
         metavar="VERSION",
         help="Minor version of Python, such as 3.12. Default: that of meshd if the script accepts "
@@ -48,7 +47,7 @@ Version = Annotated[
 ]
 Memory = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--memory",
         metavar="SIZE",
         help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "

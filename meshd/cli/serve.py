@@ -9,8 +9,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.cli.job_options import with_option_groups
 from meshd.cli.model import rollback_text
 from meshd.cli.output import Home, Json, format_bytes, print_fields
@@ -43,7 +44,7 @@ UNPLACED_S = 10.0
 
 Model = Annotated[
     str,
-    typer.Argument(
+    Argument(
         metavar="MODEL",
         help="Model to serve: an .onnx file, or a language or embedding model as a folder or a "
         "Hugging Face name (OWNER/MODEL).",
@@ -51,13 +52,11 @@ Model = Annotated[
 ]
 NewModel = Annotated[
     str | None,
-    typer.Argument(
-        metavar="[MODEL]", help="New model, as for `serve`. Default: that of its table."
-    ),
+    Argument(metavar="[MODEL]", help="New model, as for `serve`. Default: that of its table."),
 ]
 Name = Annotated[
     str,
-    typer.Option(
+    Option(
         "--name",
         help="Name by which clients request the model. Default: the name of its folder, or of its "
         "file without .onnx.",
@@ -65,19 +64,17 @@ Name = Annotated[
 ]
 Wait = Annotated[
     bool,
-    typer.Option("--wait/--no-wait", help="Wait until the model is loaded and ready for requests."),
+    Option("--wait/--no-wait", help="Wait until the model is loaded and ready for requests."),
 ]
 ServedName = Annotated[
     str,
-    typer.Argument(metavar="NAME", help="Name of the served model.", autocompletion=complete_model),
+    Argument(metavar="NAME", help="Name of the served model.", autocompletion=complete_model),
 ]
 DryRun = Annotated[
     bool,
-    typer.Option("--dry-run", help="Check the new version and list its changes, but stop there."),
+    Option("--dry-run", help="Check the new version and list its changes, but stop there."),
 ]
-Retry = Annotated[
-    bool, typer.Option("--retry", help="Try a version again although it was rolled back.")
-]
+Retry = Annotated[bool, Option("--retry", help="Try a version again although it was rolled back.")]
 
 
 def _default_name(model: str) -> str:
@@ -87,7 +84,7 @@ def _default_name(model: str) -> str:
 
 @with_option_groups
 def serve(
-    context: typer.Context,
+    context: click.Context,
     model: Model,
     options: ModelOptions,
     name: Name = "",
@@ -121,7 +118,7 @@ def serve(
 
 @with_option_groups
 def update(
-    context: typer.Context,
+    context: click.Context,
     name: ServedName,
     options: ModelOptions,
     model: NewModel = None,

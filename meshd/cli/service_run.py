@@ -5,8 +5,9 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.base.service_arguments import parse_interval
 from meshd.base.units import parse_seconds
 from meshd.cli.blob import content_of
@@ -37,19 +38,19 @@ _SETTING_OF_OPTION = {
 }
 """The key of each option whose value an update keeps, by the option's name without dashes."""
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the service.")]
+Name = Annotated[str, Argument(metavar="NAME", help="Name of the service.")]
 RefusedState = Annotated[
-    Path | None, typer.Option("--state", hidden=True, help="Refused: an update keeps the state.")
+    Path | None, Option("--state", hidden=True, help="Refused: an update keeps the state.")
 ]
 NewInterval = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--interval", help="New interval between two turns, or `never`. Default: the present one."
     ),
 ]
 Reset = Annotated[
     Texts,
-    typer.Option(
+    Option(
         "--reset",
         metavar="OPTION",
         help=f"Drop the earlier value of one of {', '.join(sorted(_SETTING_OF_OPTION))}. Can be "
@@ -58,13 +59,13 @@ Reset = Annotated[
 ]
 UpdateTimeout = Annotated[
     str,
-    typer.Option("--timeout", help="Maximum time to wait for the trial turn and the update."),
+    Option("--timeout", help="Maximum time to wait for the trial turn and the update."),
 ]
 
 
 @with_option_groups
 def run(
-    context: typer.Context,
+    context: click.Context,
     name: Name,
     command: Command = None,
     project: ProjectFolder = None,
@@ -101,7 +102,7 @@ def run(
 
 @with_option_groups
 def update(
-    context: typer.Context,
+    context: click.Context,
     name: Address,
     command: Command = None,
     project: ProjectFolder = None,
@@ -148,7 +149,7 @@ def update(
     print_outcome(answer, f"{answer['service']} runs its new program", json)
 
 
-def _replaced_settings(context: typer.Context, reset: list[str]) -> list[str]:
+def _replaced_settings(context: click.Context, reset: list[str]) -> list[str]:
     """Return the keys of the options that are reset, or are given, perhaps with their defaults."""
     names = [name.removeprefix("--") for name in reset]
     if unknown := [name for name in names if name not in _SETTING_OF_OPTION]:

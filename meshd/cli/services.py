@@ -7,8 +7,7 @@ import sys
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.base.units import parse_seconds
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import (
@@ -47,7 +46,7 @@ BRIEF_CHARS = 40
 
 Address = Annotated[
     str,
-    typer.Argument(
+    Argument(
         metavar="NAME",
         help="Name of the service, or the address of one with guardians.",
         autocompletion=complete_service,
@@ -55,7 +54,7 @@ Address = Annotated[
 ]
 RequestId = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--id",
         help="Id for the request to a service with guardians. Makes the command idempotent: the "
         "request changes the state once, even if it is repeated at another daemon.",
@@ -63,18 +62,16 @@ RequestId = Annotated[
 ]
 Force = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--force",
         help="If no majority of the guardians answers, delete the service and its state from the "
         "nodes in reach. Use it only if that majority is lost for good.",
     ),
 ]
 Timeout = Annotated[
-    str, typer.Option("--timeout", help="Maximum time to wait for the answer, such as 2m.")
+    str, Option("--timeout", help="Maximum time to wait for the answer, such as 2m.")
 ]
-Out = Annotated[
-    str, typer.Option("--out", "-o", help="File to write the state to, or - for stdout.")
-]
+Out = Annotated[str, Option("--out", "-o", help="File to write the state to, or - for stdout.")]
 
 
 def print_warnings(answer: dict[str, Any]) -> None:
@@ -203,7 +200,7 @@ def ask(
     name: Address,
     text: Annotated[
         str,
-        typer.Argument(
+        Argument(
             metavar="TEXT",
             help="Text to append to the program's arguments for this run. At most 1,024 "
             "characters of UTF-8.",

@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
-import typer
-
 from meshd.base.names import some_names
+from meshd.base.options import Argument, Option
 from meshd.cli.delivery import (
     PATH,
     Row,
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
 
 Node: TypeAlias = Annotated[
     list[str],
-    typer.Argument(
+    Argument(
         metavar="NODE",
         help="Id or address of the node to certify, or everything that `meshd id` prints on "
         "that node. A dash reads it from standard input. A node that the operator has certified "
@@ -47,18 +46,18 @@ Node: TypeAlias = Annotated[
 ]
 NewSite: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--site",
         help="Satellite or ground station that the node is certified to be. Default: the node's "
         "present site if the certificate is delivered, or else none.",
     ),
 ]
 NoDeliver: TypeAlias = Annotated[
-    bool, typer.Option("--no-deliver", help="Only write the file, even if a daemon runs.")
+    bool, Option("--no-deliver", help="Only write the file, even if a daemon runs.")
 ]
 CertificateFile: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="File to write the certificate to, or - for stdout. Default: NODE.cert, named "

@@ -8,9 +8,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
-
 from meshd.base.intake.places import split_places
+from meshd.base.options import Argument, Option
 from meshd.cli.output import (
     BookingFiles,
     Catalog,
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
 
 LinkedNode = Annotated[
     str | None,
-    typer.Argument(
+    Argument(
         metavar="[NODE]",
         help="Node, satellite or city whose contacts are listed. Required offline. Default: "
         "this node.",
@@ -47,7 +46,7 @@ LinkedNode = Annotated[
 ]
 Span = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--for",
         help="Length of the period to list, such as 90s, 20m or 2h. Default: 20m, or with --past "
         "the whole record.",
@@ -55,7 +54,7 @@ Span = Annotated[
 ]
 Past = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--past",
         help="List the daemon's recent passes instead: when each was predicted, and what "
         "happened. NODE then selects the passes of one peer.",
@@ -63,7 +62,7 @@ Past = Annotated[
 ]
 Everything = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--all",
         help="Make --past list every recorded pass, also those of sites without a node. "
         "Default: the latest 20.",

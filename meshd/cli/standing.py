@@ -5,8 +5,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.cli.job_options import with_option_groups
 from meshd.cli.output import (
     Columns,
@@ -42,34 +43,32 @@ from meshd.host.adapters.terminal import print_json, print_line, print_warning, 
 LACK_OF_ROOM = ("store-full", "disk-full", "sink-full")
 """The codes with which the submitter cannot collect a node's results, because it is full itself."""
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the standing job.")]
+Name = Annotated[str, Argument(metavar="NAME", help="Name of the standing job.")]
 Replace = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--replace",
         help="Act as `meshd standing update` does.",
     ),
 ]
 Folder = Annotated[
     Path | None,
-    typer.Option(
-        "--out", "-o", help="Folder to move the results to. This frees the daemon's disk."
-    ),
+    Option("--out", "-o", help="Folder to move the results to. This frees the daemon's disk."),
 ]
 After = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--after",
         min=0,
         help="Number of the last result to skip. Default: the last that was moved to a folder.",
     ),
 ]
-Count = Annotated[int | None, typer.Option("--count", min=1, help="Exit after this many results.")]
+Count = Annotated[int | None, Option("--count", min=1, help="Exit after this many results.")]
 
 
 @with_option_groups
 def run(
-    context: typer.Context,
+    context: click.Context,
     name: Name,
     command: Command = None,
     replace: Replace = False,
@@ -96,7 +95,7 @@ def run(
 
 @with_option_groups
 def update(
-    context: typer.Context,
+    context: click.Context,
     name: Name,
     command: Command = None,
     project: ProjectFolder = None,

@@ -9,10 +9,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
-import typer
-
 from meshd.base.escaping import csv_lines
 from meshd.base.names import fold
+from meshd.base.options import Option
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, format_count
 from meshd.host.adapters.output_file import write_file
@@ -48,23 +47,21 @@ class TerminalRow(NamedTuple):
 
 Out = Annotated[
     str | None,
-    typer.Option("--out", "-o", help="Stations file to write, or - for stdout. Default: stdout."),
+    Option("--out", "-o", help="Stations file to write, or - for stdout. Default: stdout."),
 ]
 
 
 def terminals(
     client_id: Annotated[
         str,
-        typer.Option(envvar="STARLINK_CLIENT_ID", help="Client id of a V2 service account."),
+        Option(envvar="STARLINK_CLIENT_ID", help="Client id of a V2 service account."),
     ],
     secret_file: Annotated[
         Path | None,
-        typer.Option(help=f"File that holds the account's secret. Default: ${SECRET_VARIABLE}."),
+        Option(help=f"File that holds the account's secret. Default: ${SECRET_VARIABLE}."),
     ] = None,
     out: Out = None,
-    url: Annotated[
-        str, typer.Option(envvar="STARLINK_API_URL", help="Address of the API.")
-    ] = API_URL,
+    url: Annotated[str, Option(envvar="STARLINK_API_URL", help="Address of the API.")] = API_URL,
     json: Json = False,
 ) -> None:
     """Write the terminals of a Starlink business account as a stations file.

@@ -6,8 +6,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.operator import At, Folder, folder_of, instant_of, parse_lifetime
 from meshd.cli.output import (
     Json,
@@ -38,11 +37,11 @@ _RIGHTS: dict[Right, tuple[Right, ...]] = {
 """Rights that a capability carries for each access level of `meshd operator admit`."""
 
 TokenLifetime: TypeAlias = Annotated[
-    str, typer.Option("--lifetime", help="Lifetime of the token, such as 8h; at most 365d.")
+    str, Option("--lifetime", help="Lifetime of the token, such as 8h; at most 365d.")
 ]
 Kinds: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--kind",
         help="Allow only this kind of job: onnx, wasm or command. Can be repeated. Default: "
         "all kinds.",
@@ -50,7 +49,7 @@ Kinds: TypeAlias = Annotated[
 ]
 Slots: TypeAlias = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--slots",
         min=1,
         help="Maximum number of slots that the holder's unfinished work may need at one daemon. "
@@ -59,7 +58,7 @@ Slots: TypeAlias = Annotated[
 ]
 Regions: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--region",
         help="Allow only jobs that ask for this region: a continent, ocean, country or city, "
         "sunlit, LAT,LON or a GeoJSON file. Can be repeated. Default: anywhere.",
@@ -67,14 +66,14 @@ Regions: TypeAlias = Annotated[
 ]
 RadiusMax: TypeAlias = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--radius-km",
         help="Largest radius around a --region that a job may ask for, in km. Default: 1000.",
     ),
 ]
 ClientId: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--client",
         help="Allow only the client with this libp2p peer id to use the token. Default: "
         "anyone who holds it.",
@@ -82,7 +81,7 @@ ClientId: TypeAlias = Annotated[
 ]
 Narrow: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--narrow",
         help="Existing capability to restrict further with the other options, instead of "
         "issuing a new one.",
@@ -90,7 +89,7 @@ Narrow: TypeAlias = Annotated[
 ]
 Signer: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--signer",
         help="Id of the operator that issued the capability given with --narrow. Lets you "
         "restrict it without the operator's folder.",
@@ -98,7 +97,7 @@ Signer: TypeAlias = Annotated[
 ]
 TokenName: TypeAlias = Annotated[
     str,
-    typer.Option(
+    Option(
         "--name",
         help="Name of the token's user, which listings show and `meshd operator revoke` accepts. "
         "Default: the name of the --user, or none.",
@@ -106,7 +105,7 @@ TokenName: TypeAlias = Annotated[
 ]
 User: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--user",
         metavar="ID",
         help="Id of an earlier token, whose user keeps their jobs with the new one. The earlier "
@@ -115,14 +114,14 @@ User: TypeAlias = Annotated[
 ]
 PriorityMax: TypeAlias = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--max-priority",
         help="Highest priority, from 0 to 9, that the holder's work may have. Default: no limit.",
     ),
 ]
 Access: TypeAlias = Annotated[
     Right,
-    typer.Argument(
+    Argument(
         help="Access to grant: read (view everything), work (submit work, and see, cancel and "
         "remove only one's own), infer (only chat with language models) or manage (everything, "
         "including cancelling and removing everybody's jobs and results, and stopping the daemon)."

@@ -6,8 +6,7 @@ import textwrap
 from contextlib import suppress
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Option
 from meshd.cli.output import (
     TABLE_COLUMNS,
     Columns,
@@ -35,7 +34,7 @@ PARTS = ("status", "nodes", "peers", "jobs", "residents")
 def top(
     interval: Annotated[
         float,
-        typer.Option(
+        Option(
             "--interval",
             parser=seconds_between(0.1, 3_600),
             metavar="DURATION",
@@ -44,7 +43,7 @@ def top(
     ] = 2.0,
     once: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--once",
             help="Print one snapshot and exit, as happens when the output is not a terminal.",
         ),

@@ -4,9 +4,8 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
 from meshd.base.intake.places import split_places
+from meshd.base.options import Argument, Option
 from meshd.cli.out_option import is_stdout, printed_file
 from meshd.cli.output import (
     Antennas,
@@ -26,7 +25,7 @@ from meshd.host.adapters.terminal import print_json
 
 Files = Annotated[
     list[str] | None,
-    typer.Argument(
+    Argument(
         metavar="[FILE]...",
         help="Files or folders of orbital elements or ephemerides. Omit them to use "
         "--constellation.",
@@ -34,7 +33,7 @@ Files = Annotated[
 ]
 Against = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--against",
         help="Compare the contacts with a plan written by --out, or with those of another file "
         "of orbital elements.",
@@ -42,18 +41,18 @@ Against = Annotated[
 ]
 Start = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: the "
         "epoch of the newest orbital elements.",
     ),
 ]
 Span = Annotated[
-    str, typer.Option("--for", help="Length of the period to analyse, such as 90s, 20m or 2h.")
+    str, Option("--for", help="Length of the period to analyse, such as 90s, 20m or 2h.")
 ]
 Save = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="Save the contact plan to this file, or - for stdout, for a later --against.",

@@ -7,8 +7,7 @@ from contextlib import suppress
 from typing import Annotated, Any
 from urllib.parse import urlencode
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Columns, Home, Json, format_bytes, print_records, split_names
 from meshd.client.connection import Client
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
@@ -30,20 +29,20 @@ Query = Callable[[list[int]], Mapping[str, object]]
 """Callback that builds a tunnel's query, given the local ports that it has had so far."""
 
 Verbose = Annotated[
-    bool, typer.Option("--verbose", "-v", help="Print a line for each connection when it closes.")
+    bool, Option("--verbose", "-v", help="Print a line for each connection when it closes.")
 ]
 
 
 Detach = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--detach", "-d", help="Save the forwards in the daemon, which reopens them at every start."
     ),
 ]
-ListSaved = Annotated[bool, typer.Option("--list", help="List the saved forwards.")]
+ListSaved = Annotated[bool, Option("--list", help="List the saved forwards.")]
 Remove = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--remove",
         help="Remove saved forwards and close their connections. [BIND:]PORT[/udp] is enough to "
         "name one.",
@@ -54,7 +53,7 @@ Remove = Annotated[
 def forward(
     forwards: Annotated[
         list[str] | None,
-        typer.Argument(
+        Argument(
             metavar="[FORWARD...]",
             help="Ports to forward, each as [BIND:]PORT:NODE[:HOST]:PORT[/udp]. The first PORT "
             "is local (0 picks a free one) and listens on BIND; the second is on HOST, as seen "
@@ -115,17 +114,13 @@ def _change_saved(client: Client, forwards: list[str] | None, remove: bool, json
 def proxy(
     port: Annotated[
         int,
-        typer.Option(
-            "--port", min=0, max=65_535, help="Local port to listen on; 0 picks a free port."
-        ),
+        Option("--port", min=0, max=65_535, help="Local port to listen on; 0 picks a free port."),
     ] = 1080,
     via: Annotated[
         str,
-        typer.Option(
-            "--via", help="Exit node through which hosts other than NODE.mesh are reached."
-        ),
+        Option("--via", help="Exit node through which hosts other than NODE.mesh are reached."),
     ] = "",
-    bind: Annotated[str, typer.Option("--bind", help="Local address to listen on.")] = "127.0.0.1",
+    bind: Annotated[str, Option("--bind", help="Local address to listen on.")] = "127.0.0.1",
     verbose: Verbose = False,
     home: Home = None,
     json: Json = False,
@@ -246,7 +241,7 @@ def _warn_if_public(address: str) -> None:
 def expose(
     targets: Annotated[
         list[str] | None,
-        typer.Argument(
+        Argument(
             metavar="[TARGET...]",
             help="Ports to expose, each as [HOST:]PORT[-PORT][/udp]. Without targets, list the "
             "exposed ports.",
@@ -254,7 +249,7 @@ def expose(
     ] = None,
     to: Annotated[
         str | None,
-        typer.Option(
+        Option(
             "--to",
             help="Allow only these nodes to connect, comma-separated. Default: every node of the "
             "mesh.",
@@ -262,7 +257,7 @@ def expose(
     ] = None,
     remove: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--remove",
             help="Stop exposing the targets, or with --to only to those nodes. Open connections "
             "are not closed.",

@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
+from meshd.base.options import Option
 from meshd.cli.output import Home
 from meshd.cli.up import WAIT_VARIABLE
 from meshd.daemon.api.socket_path import SOCKET, fits_a_socket
@@ -74,7 +73,7 @@ class _Service:
 def unit(
     system: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--system",
             help="Print a system-wide unit instead of a per-user one. The daemon still runs as "
             "your user.",

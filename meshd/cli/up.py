@@ -11,9 +11,8 @@ from inspect import Parameter, Signature, signature
 from pathlib import Path
 from typing import Annotated, Any, get_type_hints
 
-import typer
-
 from meshd.base.intake.places import split_places
+from meshd.base.options import Option
 from meshd.cli.config import check_shares, describe_remembered, remember
 from meshd.cli.detach import fork_daemon
 from meshd.cli.output import (
@@ -149,7 +148,7 @@ SETTINGS: dict[str, Any] = {
 
 JoinFlag = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--join",
         metavar="TOKEN",
         envvar=JOIN_VARIABLE,
@@ -159,14 +158,14 @@ JoinFlag = Annotated[
 ]
 LeaveFlag = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--leave-mesh",
         help="Let --join take this node out of its present mesh, whose nodes then refuse it.",
     ),
 ]
 WaitFlag = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--wait-for-clock",
         envvar=WAIT_VARIABLE,
         help="Wait up to 60 seconds for the system clock to be synchronised before starting.",
@@ -174,7 +173,7 @@ WaitFlag = Annotated[
 ]
 NewStoreFlag = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--new-store",
         help="Start with an empty database if the old one is lost or damaged. The old file is "
         "renamed, and its letters and jobs are not loaded.",
@@ -182,7 +181,7 @@ NewStoreFlag = Annotated[
 ]
 RestoredFlag = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--restored",
         help="Declare that the home was put back from an older copy, such as a disk snapshot, so "
         "that the node rejoins safely. It applies to this start only. `meshd restore` does this "
@@ -191,7 +190,7 @@ RestoredFlag = Annotated[
 ]
 DiscardFlag = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--discard-damaged-rows",
         help="Delete the damaged rows of the database for good, so that `meshd backup --force` "
         "replaces earlier backups again. It applies to this start only.",
@@ -199,7 +198,7 @@ DiscardFlag = Annotated[
 ]
 DetachFlag = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--detach", "-d", help="Run in the background and log to daemon.log in the home folder."
     ),
 ]
@@ -227,7 +226,7 @@ def _option(key: str, hint: Any, help: str) -> Any:
         kind = str
     name = key.replace("_", "-")
     flag = f"--{name}/--no-{name}" if kind is bool else f"--{name}"
-    return Annotated[(list[str] if key in LISTS else kind) | None, typer.Option(flag, help=help)]
+    return Annotated[(list[str] if key in LISTS else kind) | None, Option(flag, help=help)]
 
 
 @_with_settings

@@ -2,9 +2,8 @@
 
 from typing import Annotated, Any, TypeAlias
 
-import typer
-
 from meshd.base.escaping import csv_lines
+from meshd.base.options import Option
 from meshd.cli.output import (
     Columns,
     Home,
@@ -34,7 +33,7 @@ COLUMNS = (
 
 Since: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--since",
         help="Start of the period: a duration before now such as 24h or 30d, a date, or a time "
         "such as 2026-06-28T12:00:00Z. Default: the start of the ledger.",
@@ -42,13 +41,11 @@ Since: TypeAlias = Annotated[
 ]
 Until: TypeAlias = Annotated[
     str | None,
-    typer.Option("--until", help="End of the period, in the same forms. Default: now."),
+    Option("--until", help="End of the period, in the same forms. Default: now."),
 ]
 Csv: TypeAlias = Annotated[
     bool,
-    typer.Option(
-        "--csv", help="Print CSV with one row per job. What it covers is printed on stderr."
-    ),
+    Option("--csv", help="Print CSV with one row per job. What it covers is printed on stderr."),
 ]
 
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import cache
 from typing import Any
 
-import typer
+import click
 
 from meshd.base.distribution import explaining_missing_parts, require_parts
 from meshd.cli import MeshCommand, Program, SectionedGroup
@@ -91,7 +91,7 @@ PROGRAM = Program(
 
 
 @cache
-def __getattr__(name: str) -> typer.Typer:
+def __getattr__(name: str) -> click.Group:
     """Build the complete application on first access to `sim.cli.app`."""
     if name != "app":
         raise AttributeError(name)
@@ -105,7 +105,7 @@ def main() -> None:
         with _reporting_errors():
             app = PROGRAM.app_for_process()
         app(prog_name="meshsim")
-    except typer.Exit as ending:
+    except click.exceptions.Exit as ending:
         sys.exit(ending.exit_code)
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)

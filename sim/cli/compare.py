@@ -5,8 +5,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Json, print_table
 from meshd.host.adapters.terminal import print_json, print_line
 from protocols.errors import InputError
@@ -43,11 +42,11 @@ INTERVALS_LEGEND = (
 
 Folders = Annotated[
     list[Path],
-    typer.Argument(help="Result folders to compare: two or more runs, or at least one sweep."),
+    Argument(help="Result folders to compare: two or more runs, or at least one sweep."),
 ]
 Everything = Annotated[
     bool,
-    typer.Option("--all", help="Include internal counters and the counts of note events."),
+    Option("--all", help="Include internal counters and the counts of note events."),
 ]
 
 

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 
 from meshd.base.names import fold, not_found
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of
 from meshd.host.adapters.terminal import print_line, working
@@ -23,14 +24,14 @@ if TYPE_CHECKING:
 
 Traces = Annotated[
     Path,
-    typer.Argument(
+    Argument(
         help="Table with a row for each file of round-trip times, and the columns site, file, "
         "terminal and pop. It may also have server, series, columns and note."
     ),
 ]
 Given = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--access",
         metavar="FILE|starlink",
         help="An access profile to test at every site, in addition to the fitted ones.",
@@ -38,7 +39,7 @@ Given = Annotated[
 ]
 Home = Annotated[
     str | None,
-    typer.Option(
+    Option(
         metavar="SITE",
         help="Site to which the profile of --access was fitted. It is left out of that profile's "
         "test, and its percentiles are a second baseline.",
@@ -46,7 +47,7 @@ Home = Annotated[
 ]
 Save = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         metavar="FILE.toml",
         help="Write the profile of --access, or else that of the most typical site, with the range "
         "that its predictions had between sites.",
@@ -63,7 +64,7 @@ _TESTS = {
 
 
 def crossvalidate(
-    context: typer.Context,
+    context: click.Context,
     traces: Traces,
     access: Given = None,
     home: Home = None,

@@ -6,12 +6,13 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any, cast
+from typing import Annotated, Any
 
-import typer
+import click
 
 from meshd.base.intake.places import parse_point, split_places
 from meshd.base.names import fold
+from meshd.base.options import Option
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, Stations
 from meshd.host.adapters.terminal import print_line, print_status
 from meshd.host.adapters.user_files import expand_station_files
@@ -27,40 +28,31 @@ from sim.cli.studies import Access, AccessSeed, RainRules, Start
 from sim.scenario.files import ScenarioFile, scenario_from_mapping, to_toml
 from sim.scenario.schema import Scenario
 
-_TWO_WORDS = cast(Any, (str, str))
-"""The type of an option with two values. Typer cannot derive it for a repeatable option."""
-
 _LINE_BYTES_MAX = 65_536
 """Length at which output without a line break is shown as a line of its own."""
 
 On = Annotated[
-    list[str] | None,
-    typer.Option(
+    list[tuple[str, str]] | None,
+    Option(
         metavar="SITE COMMAND",
-        click_type=_TWO_WORDS,
         help="Run a shell command at a city, a satellite or NAME=LAT,LON. Repeatable.",
     ),
 ]
 Shell = Annotated[
     str | None,
-    typer.Option(metavar="SITE", help="Open your shell at a site, after any --on programs."),
+    Option(metavar="SITE", help="Open your shell at a site, after any --on programs."),
 ]
 Traces = Annotated[
-    list[str] | None,
-    typer.Option(
+    list[tuple[str, str]] | None,
+    Option(
         "--trace",
         metavar="SITE FILE",
-        click_type=_TWO_WORDS,
         help="Replay a measured trace of capacity and delay on a site's link. Repeatable.",
     ),
 ]
-Pcap = Annotated[
-    bool, typer.Option("--pcap", help="Capture the packets of each site that has programs.")
-]
-Limit = Annotated[str, typer.Option("--for", help="Time after which all programs are stopped.")]
-Interval = Annotated[
-    str, typer.Option(help="Time between samples of throughput, delay and queues.")
-]
+Pcap = Annotated[bool, Option("--pcap", help="Capture the packets of each site that has programs.")]
+Limit = Annotated[str, Option("--for", help="Time after which all programs are stopped.")]
+Interval = Annotated[str, Option(help="Time between samples of throughput, delay and queues.")]
 
 EMULATE_DETAILS = """Each site gets a network namespace with IPv4, IPv6 and a host name, such as
 new-york. Programs start in order, each once the one before it has opened a network socket or has
@@ -78,7 +70,7 @@ Example: meshsim emulate --constellation spacex-odc --shell London"""
 
 
 def emulate(
-    context: typer.Context,
+    context: click.Context,
     on: On = None,
     shell: Shell = None,
     duration: Limit = "24h",

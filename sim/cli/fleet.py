@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Json, print_definitions, split_names
 from meshd.host.adapters.terminal import print_line, print_status, working
 from meshd.host.adapters.user_files import read_user_settings
@@ -25,41 +26,39 @@ if TYPE_CHECKING:
 
 FleetArgument = Annotated[
     str | None,
-    typer.Argument(
+    Argument(
         help="A preset such as spacex-odc, starcloud or suncatcher, or a constellation code such "
         "as D:550:53:1584/72/39.",
     ),
 ]
 AssumptionsFile = Annotated[
-    Path | None, typer.Option(help="TOML file whose keys replace the default assumptions.")
+    Path | None, Option(help="TOML file whose keys replace the default assumptions.")
 ]
 ShowAssumptions = Annotated[
     bool,
-    typer.Option(
-        "--show-assumptions", help="Print all assumptions as a TOML file to edit, and exit."
-    ),
+    Option("--show-assumptions", help="Print all assumptions as a TOML file to edit, and exit."),
 ]
 Place = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--from",
         metavar="PLACE",
         help="City or LAT,LON from which the night sky is seen. Default: Cairo.",
     ),
 ]
 Night = Annotated[
-    str | None, typer.Option(help="Local date on which that night begins. Default: 2026-12-21.")
+    str | None, Option(help="Local date on which that night begins. Default: 2026-12-21.")
 ]
 Only = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         help="Questions to answer, separated by commas: power, heat, lifetime, crowding, sky, "
         "petabyte, ground. Default: all."
     ),
 ]
 PageFolder = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="Folder to write report.html and the tables to. Default: a new folder in runs/.",
@@ -68,7 +67,7 @@ PageFolder = Annotated[
 
 
 def fleet(
-    context: typer.Context,
+    context: click.Context,
     constellation: FleetArgument = None,
     assumptions: AssumptionsFile = None,
     show_assumptions: ShowAssumptions = False,

@@ -6,7 +6,7 @@ from pathlib import Path
 from random import Random
 from typing import Annotated, Any
 
-import typer
+import click
 
 from meshd.base.intake.functions import (
     UserFunction,
@@ -15,6 +15,7 @@ from meshd.base.intake.functions import (
     split_function_name,
 )
 from meshd.base.intake.places import split_places
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Catalog, Json, LinkRules, Stations, print_table
 from meshd.host.adapters.sky_files import check_memory
 from meshd.host.adapters.terminal import print_json, print_status, working
@@ -53,14 +54,14 @@ LEGEND = (
 
 Function = Annotated[
     str,
-    typer.Argument(
+    Argument(
         metavar="FILE.py[:FUNCTION]",
         help="Python file whose functions to grade. Append :FUNCTION to grade only one.",
     ),
 ]
 Constellation = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--constellation",
         help="Constellation preset (see `meshd constellations`) or constellation code. Default: "
         "starlink-1, unless --catalog is given.",
@@ -68,27 +69,27 @@ Constellation = Annotated[
 ]
 Start = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Start time, such as 2026-01-01T12:00Z. Default: the epoch of the preset, or the "
         "newest epoch in the catalogue.",
     ),
 ]
-Length = Annotated[str, typer.Option("--for", help="Time span to simulate, such as 90s or 1h.")]
+Length = Annotated[str, Option("--for", help="Time span to simulate, such as 90s or 1h.")]
 Every = Annotated[
-    str, typer.Option("--interval", help="Interval at which each pair of stations sends a packet.")
+    str, Option("--interval", help="Interval at which each pair of stations sends a packet.")
 ]
 Pairs = Annotated[
     int,
-    typer.Option(
+    Option(
         min=1, help="Maximum number of station pairs. If there are more, a random sample is used."
     ),
 ]
-Seed = Annotated[int, typer.Option(help="Random seed for the station pairs and for classes.")]
+Seed = Annotated[int, Option(help="Random seed for the station pairs and for classes.")]
 
 
 def grade(
-    command: typer.Context,
+    command: click.Context,
     file: Function,
     constellation: Constellation = None,
     catalog: Catalog = None,
@@ -167,11 +168,11 @@ def _placement_rules(text: str) -> list[UserFunction]:
     return [read_user_function(f"{file}:{each}") for each in chosen if chosen[each] == PLACEMENT]
 
 
-def _refuse_packet_options(command: typer.Context) -> None:
+def _refuse_packet_options(command: click.Context) -> None:
     """Raise InputError "usage" if an option was given that only concerns the test packets."""
     for option in command.command.params:
         is_of_packets = option.name in ("stations", "start", "duration", "every", "pairs")
-        if is_of_packets and (command.params[str(option.name)] or None) != option.default:
+        if is_of_packets and command.params[str(option.name)] != option.default:
             raise InputError("usage", f"{option.opts[0]} does not apply to a placement rule")
 
 

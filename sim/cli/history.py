@@ -3,9 +3,10 @@
 from pathlib import Path
 from typing import Annotated
 
+import click
 import msgspec
-import typer
 
+from meshd.base.options import Argument, Option
 from meshd.host.adapters.terminal import print_bytes, print_line, print_status, print_warning
 from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import InputError
@@ -26,14 +27,14 @@ HASH_SHOWN = 6
 
 Source = Annotated[
     Path | None,
-    typer.Argument(
+    Argument(
         help="A folder written by `meshsim run`, a history in JSON Lines, or a scenario's .toml "
         "file to run. Default: the scenario that `meshsim swarm` generates from --seed."
     ),
 ]
-Seed = Annotated[int, typer.Option(min=0, help="Random seed with which the scenario is run.")]
+Seed = Annotated[int, Option(min=0, help="Random seed with which the scenario is run.")]
 JsonLines = Annotated[
-    bool, typer.Option("--json", help="Print the history as JSON Lines, which this command reads.")
+    bool, Option("--json", help="Print the history as JSON Lines, which this command reads.")
 ]
 
 
@@ -68,7 +69,7 @@ def history(source: Source = None, seed: Seed = 1, json: JsonLines = False) -> N
             "standing jobs, which the invariants of `meshsim run` check"
         )
     if anomalies:
-        raise typer.Exit(EXIT_UNMET)
+        raise click.exceptions.Exit(EXIT_UNMET)
 
 
 def _history_of(source: Path | None, seed: int) -> History:

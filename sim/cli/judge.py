@@ -4,9 +4,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Annotated
 
-import typer
-
 from meshd.base.intake.functions import UserFunction
+from meshd.base.options import Option
 from meshd.base.units import parse_bytes, parse_duration
 from meshd.cli.output import Catalog, Json, LinkRules, print_table
 from meshd.host.adapters.terminal import print_json, print_line, print_status, working
@@ -58,20 +57,20 @@ GRADED_WORLD = next(workload for workload in WORKLOADS if workload.name == "80%"
 
 Seeds = Annotated[
     int,
-    typer.Option(
+    Option(
         min=1,
         help=f"Number of seeds per workload. Confidence intervals need at least {SEEDS_NEEDED}.",
     ),
 ]
 Workloads = Annotated[
     str,
-    typer.Option(
+    Option(
         "--worlds", help="Comma-separated workloads to run, such as '80%,bursty'. Default: all."
     ),
 ]
 Policies = Annotated[
     str,
-    typer.Option(
+    Option(
         "--policies",
         help="Comma-separated placement policies to compare, such as 'meshd,random'. The oracle "
         "always runs. Default: all.",
@@ -79,20 +78,20 @@ Policies = Annotated[
 ]
 Rules = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--placement", help="Your own placement rule to compare, as FILE.py:FUNCTION. Repeatable."
     ),
 ]
 Constellation = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Preset or constellation code to place the jobs on. Default: the benchmark's own "
         "shell of 528 satellites."
     ),
 ]
 Whole = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--whole",
         help="Run each workload on whole simulated nodes too. On 66 satellites, allow several "
         "minutes for each workload and seed, or one or two with small inputs.",
@@ -100,25 +99,25 @@ Whole = Annotated[
 ]
 UndeclaredSpeeds = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--undeclared-speeds",
         help="Let every node advertise speed 1. The oracles still know the true speeds.",
     ),
 ]
 Learn = Annotated[
     str | None,
-    typer.Option(help="Extra time for which jobs run before any is scored, such as 2m."),
+    Option(help="Extra time for which jobs run before any is scored, such as 2m."),
 ]
 InputSize = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Size of each shard's input, such as 1kB, which also limits its output. Default: the "
         "workload's own."
     ),
 ]
 TransferMemory = Annotated[
     int | None,
-    typer.Option(
+    Option(
         min=TRANSFER_MEMORY_MB,
         max=TRANSFER_MEMORY_MB_MAX,
         help="Memory of each whole node for data in flight, in MiB. It needs --whole. "

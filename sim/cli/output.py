@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import NoReturn
 
-import typer
+import click
 
 from meshd.host.adapters.console import TextConsole, styled
 from meshd.host.adapters.terminal import print_status
@@ -23,14 +23,14 @@ EXIT_INTERRUPTED = 130
 def fail(message: str, code: int) -> NoReturn:
     """Print an error message on stderr and exit with the status `code`."""
     print_status(f"meshsim: {message}")
-    raise typer.Exit(code)
+    raise click.exceptions.Exit(code)
 
 
 def refuse(error: MeshError) -> NoReturn:
     """Print an error and exit with `EXIT_USAGE`. Each mistake of a scenario gets its own line."""
     text = f"meshsim: {error.message} [{error.code}]"
     print_status(*(text.split("\n") if error.code == "bad-scenario" else [text]))
-    raise typer.Exit(EXIT_USAGE)
+    raise click.exceptions.Exit(EXIT_USAGE)
 
 
 def interrupted(error: KeyboardInterrupt, hint: str = "") -> NoReturn:

@@ -11,8 +11,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.cli.out_option import is_stdout, printed_file
 from meshd.cli.output import Json, print_table
 from meshd.host.adapters.terminal import print_line, print_status, working
@@ -22,10 +23,10 @@ from sim.cli.options import NoOut
 from sim.cli.output import EXIT_UNMET, fail, print_warnings
 from sim.cli.studies import Out, format_value, start_study
 
-Folders = Annotated[list[Path], typer.Argument(help="Result folders of runs, sweeps or studies.")]
+Folders = Annotated[list[Path], Argument(help="Result folders of runs, sweeps or studies.")]
 FigureFiles = Annotated[
     list[str],
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="File to write the figure to: .pdf, .svg or .png, or - for stdout as SVG. Repeatable.",
@@ -33,44 +34,44 @@ FigureFiles = Annotated[
 ]
 CdfColumn = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Plot the CDF of this table column or sampled metric, such as letter_ms, request_ms "
         "or job_s. Default: latency_ms, unless --metric is given."
     ),
 ]
 Metric = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Plot the median of this metric over the seeds, against a key that the sweep varied "
         "with --set."
     ),
 ]
 By = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Column whose values each get their own CDF (default: one curve per setting). With "
         "--metric, the swept key for the x axis (default: the first key)."
     ),
 ]
 After = Annotated[
     float,
-    typer.Option(help="Warm-up time to exclude from a CDF, in seconds from the start of each run."),
+    Option(help="Warm-up time to exclude from a CDF, in seconds from the start of each run."),
 ]
 Width = Annotated[
     float,
-    typer.Option(
+    Option(
         min=1.5,
         max=20,
         help="Width of the figure in inches. The default fits one column; 7 spans a two-column "
         "page.",
     ),
 ]
-XLabel = Annotated[str | None, typer.Option(help="Label of the x axis, as plain text.")]
-YLabel = Annotated[str | None, typer.Option(help="Label of the y axis, as plain text.")]
-Title = Annotated[str | None, typer.Option(help="Title above the figure, as plain text.")]
+XLabel = Annotated[str | None, Option(help="Label of the x axis, as plain text.")]
+YLabel = Annotated[str | None, Option(help="Label of the y axis, as plain text.")]
+Title = Annotated[str | None, Option(help="Title above the figure, as plain text.")]
 SeriesLabels = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--label",
         help="New name for a series in the legend, as OLD=NEW, such as "
         "'link.loss = 0.2=heavy loss'. Repeatable.",
@@ -141,16 +142,16 @@ def _series_names(options: Iterable[str]) -> dict[str, str]:
 
 
 def reproduce(
-    context: typer.Context,
+    context: click.Context,
     paper: Annotated[
         Literal["hypatia-2020"],
-        typer.Argument(
+        Argument(
             help="Paper to reproduce. hypatia-2020 is the Hypatia paper (Kassing et al., IMC 2020)."
         ),
     ],
     honest: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--honest",
             help="Enforce the minimum elevation that the paper states for ground links, instead "
             "of Hypatia's own rule, which admits lower satellites.",
@@ -206,17 +207,17 @@ def _show_paper(summary: dict[str, Any]) -> None:
 
 
 def field(
-    context: typer.Context,
+    context: click.Context,
     python: Annotated[
         list[str] | None,
-        typer.Option(
+        Option(
             help="Python interpreter in which a simulator is installed, as NAME=PATH, such as "
             "dsns=venv/bin/python. Repeatable. Default: the interpreter that runs meshsim."
         ),
     ] = None,
     instants: Annotated[
         int,
-        typer.Option(
+        Option(
             min=1,
             max=100,
             help="Number of time steps, one second apart, that each simulator computes.",

@@ -3,8 +3,9 @@
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.base.units import format_rate, parse_rate
 from meshd.cli.output import (
     Catalog,
@@ -41,30 +42,28 @@ from sim.report.study_folder import Findings, read_study
 
 End = Annotated[
     str,
-    typer.Argument(
+    Argument(
         help="Endpoint of the path: a city, a satellite, or LAT,LON in degrees, such as "
         "67.88,21.07."
     ),
 ]
-Step = Annotated[str, typer.Option(help="Time step between rows of the trace.")]
-Rate = Annotated[
-    str, typer.Option(help="Maximum data rate of each endpoint, before any rain fade.")
-]
+Step = Annotated[str, Option(help="Time step between rows of the trace.")]
+Rate = Annotated[str, Option(help="Maximum data rate of each endpoint, before any rain fade.")]
 Loss = Annotated[
     float,
-    typer.Option(min=0, max=0.99, help="Fraction of packets lost in each direction: 0.01 is 1 %."),
+    Option(min=0, max=0.99, help="Fraction of packets lost in each direction: 0.01 is 1 %."),
 ]
 Switch = Annotated[
     str,
-    typer.Option(
+    Option(
         help="Duration of the outage, in which all packets are lost, each time an endpoint "
         "switches to another satellite."
     ),
 ]
-Queue = Annotated[int, typer.Option(min=1, help="Queue size at each endpoint, in packets.")]
+Queue = Annotated[int, Option(min=1, help="Queue size at each endpoint, in packets.")]
 Formats = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--format",
         help="Emulator to write files for: netem, mahimahi or ns3. Repeatable. Default: all three.",
     ),
@@ -72,7 +71,7 @@ Formats = Annotated[
 
 
 def path(
-    context: typer.Context,
+    context: click.Context,
     source: End,
     target: End,
     duration: Length = "200s",
@@ -160,11 +159,11 @@ CORRELATION_MIN = 0.96
 
 
 def readback(
-    context: typer.Context,
-    folder: Annotated[Path, typer.Argument(help="Folder written by `meshsim path`.")],
+    context: click.Context,
+    folder: Annotated[Path, Argument(help="Folder written by `meshsim path`.")],
     pings: Annotated[
         Path | None,
-        typer.Option(
+        Option(
             help="File with the output of `ping -D` from an emulator. The trace is then compared "
             "with these pings instead of simulated ones."
         ),

@@ -4,8 +4,7 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.out_option import is_stdout, printed_file
 from meshd.host.adapters.output_file import output_file
 from meshd.host.adapters.terminal import print_line, working
@@ -17,19 +16,17 @@ from sim.sweep.summary import read_sweep, require_runs
 
 
 def plot(
-    folder: Annotated[
-        Path, typer.Argument(help="Folder written by `meshsim run` or `meshsim sweep`.")
-    ],
+    folder: Annotated[Path, Argument(help="Folder written by `meshsim run` or `meshsim sweep`.")],
     figure: Annotated[
         str,
-        typer.Option(
+        Option(
             help="Export only this plot, such as latency or map; for a sweep, give a metric's "
             "name. Default: write the whole report."
         ),
     ] = "",
     out: Annotated[
         str | None,
-        typer.Option(
+        Option(
             "--out",
             "-o",
             help="File to write: .html for the report; .svg, .png or .pdf for a plot. Give "

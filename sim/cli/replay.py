@@ -4,8 +4,9 @@ import time
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.core.revision import RELEASE_OF_REVISION, REVISION
 from meshd.host.adapters.identity import SignatureCache
 from meshd.host.adapters.terminal import print_json, print_line
@@ -17,21 +18,19 @@ from sim.cli.output import EXIT_UNMET, EXIT_USAGE, fail
 from sim.replay import ReplayResult, replay_recording
 
 RecordingsArgument = Annotated[
-    list[Path], typer.Argument(help="Recording files written by `meshd up --record`.")
+    list[Path], Argument(help="Recording files written by `meshd up --record`.")
 ]
-Json = Annotated[
-    bool, typer.Option("--json", help="Print one JSON object per recording on stdout.")
-]
+Json = Annotated[bool, Option("--json", help="Print one JSON object per recording on stdout.")]
 Routing = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Custom routing rule that the recorded daemon used, such as mine.py:avoid_poles. "
         "Recordings do not contain its code."
     ),
 ]
 Placement = Annotated[
     str | None,
-    typer.Option(help="Custom placement rule that the recorded daemon used, as FILE.py:FUNCTION."),
+    Option(help="Custom placement rule that the recorded daemon used, as FILE.py:FUNCTION."),
 ]
 
 
@@ -68,7 +67,7 @@ def replay(
             print_line(*_as_text(path, result, rate))
         differ = differ or not (result.same or _is_older(result))
     if differ:
-        raise typer.Exit(EXIT_UNMET)
+        raise click.exceptions.Exit(EXIT_UNMET)
 
 
 def _is_older(result: ReplayResult) -> bool:

@@ -12,10 +12,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
+import click
 import msgspec
-import typer
 
 from meshd.base.intake.functions import is_function_name, output_to_stderr
+from meshd.base.options import Option
 from meshd.cli.output import Json, print_fields, print_table
 from meshd.host.adapters.access_files import BUNDLED
 from meshd.host.adapters.scratch_folder import scratch_folder
@@ -88,27 +89,27 @@ DRIVERS: tuple[DriverName, ...] = ("heap", "full", "real")
 
 Seed = Annotated[
     int,
-    typer.Option(
+    Option(
         help="Random seed. In simulated time, the same seed gives the same trace, byte for byte."
     ),
 ]
 Changes = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--set",
         help="Override a scenario value with KEY=VALUE, such as link.loss=0.01. Repeatable.",
     ),
 ]
 Placement = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Your own placement rule, as FILE.py:FUNCTION. It replaces the scenario's "
         "node.placement."
     ),
 ]
 Out = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="Folder to write the results to. Default: runs/SCENARIO-DRIVER-SEED, followed by any "
@@ -117,18 +118,18 @@ Out = Annotated[
 ]
 Access = Annotated[
     str | None,
-    typer.Option(
+    Option(
         metavar="FILE|starlink",
         help="Access profile of the user terminals, which sets link.access. Default: the "
         "scenario's.",
     ),
 ]
 Processes = Annotated[
-    int, typer.Option(help="Number of processes that host the daemons under --driver real.")
+    int, Option(help="Number of processes that host the daemons under --driver real.")
 ]
 Speed = Annotated[
     float,
-    typer.Option(
+    Option(
         help="Seconds of scenario time per second of wall time under --driver real; at most 10."
     ),
 ]
@@ -292,7 +293,7 @@ def _exit_unless_met(results: Sequence[RunResult], parities: Sequence[ParityResu
     for warning in filter(None, map(lateness_warning, results)):
         fail(f"{warning} [fell-behind]", EXIT_USAGE)
     if not all(result.met for result in results) or not all(parity.holds for parity in parities):
-        raise typer.Exit(EXIT_UNMET)
+        raise click.exceptions.Exit(EXIT_UNMET)
 
 
 def _open(

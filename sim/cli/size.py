@@ -8,11 +8,11 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Annotated
 
-import typer
 from msgspec.structs import replace
 
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
+from meshd.base.options import Option
 from meshd.cli.output import Json, table_lines
 from meshd.host.adapters.terminal import (
     can_redraw,
@@ -58,11 +58,11 @@ REMEDIES = {
 """The advice for a fleet that falls short, by the main cause of its late jobs."""
 
 OnTime = Annotated[
-    str, typer.Option(metavar="SHARE", help="Share of jobs that must meet their deadlines.")
+    str, Option(metavar="SHARE", help="Share of jobs that must meet their deadlines.")
 ]
 Vary = Annotated[
     list[str],
-    typer.Option(
+    Option(
         metavar="KEY=VALUES",
         help="Scenario key and its values, smallest first: a list (1,2,4), a range (1..6) or a "
         "range with a step (6..24:6). The key satellites fills the constellation's planes with "
@@ -72,26 +72,24 @@ Vary = Annotated[
 ]
 RunAll = Annotated[
     bool,
-    typer.Option("--all", help="Run every candidate to its end, to show the whole frontier."),
+    Option("--all", help="Run every candidate to its end, to show the whole frontier."),
 ]
 Starts = Annotated[
     str,
-    typer.Option(
+    Option(
         help="Seeds with which a fleet must pass. Each chooses a start time within the scenario's "
         "epoch_within, or else within 24 hours."
     ),
 ]
 Processes = Annotated[
     int | None,
-    typer.Option(
+    Option(
         min=1, max=1_024, help="Number of local worker processes. Default: one per available core."
     ),
 ]
 Out = Annotated[
     Path | None,
-    typer.Option(
-        "--out", "-o", help="Folder to write the results to. Default: runs/SCENARIO-size."
-    ),
+    Option("--out", "-o", help="Folder to write the results to. Default: runs/SCENARIO-size."),
 ]
 
 

@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, TypeAlias
 
-import typer
+import click
 
 from meshd.base.intake.functions import is_function_name, split_function_name
 from meshd.base.intake.places import split_places
+from meshd.base.options import Option
 from meshd.host.adapters.access_files import read_access
 from meshd.host.adapters.terminal import print_json, print_status, print_warning, working
 from meshd.orbits.contacts.access_profile import RANGED, AccessProfile
@@ -28,18 +29,16 @@ if TYPE_CHECKING:
 
 Start: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Start time of the study. Default: 2026-01-01T12:00Z, or with --catalog the newest "
         "epoch in the catalogue.",
     ),
 ]
-Length: TypeAlias = Annotated[
-    str, typer.Option("--for", help="Time span to study, such as 200s or 1h.")
-]
+Length: TypeAlias = Annotated[str, Option("--for", help="Time span to study, such as 200s or 1h.")]
 RainRules: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--rain",
         help="Rain on ground links: a rain rate in mm/h (42), an ITU rain zone (K), the rate at "
         "one station (London=25), or a model setting (percent=0.1). Repeatable.",
@@ -47,7 +46,7 @@ RainRules: TypeAlias = Annotated[
 ]
 Gateways: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--stations",
         help="Gateway locations: city names, NAME=LAT,LON in degrees, or a CSV or GeoJSON file. "
         "Repeatable.",
@@ -55,7 +54,7 @@ Gateways: TypeAlias = Annotated[
 ]
 Out: TypeAlias = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="Folder to write the tables and figures to. Default: a new folder in runs/.",
@@ -63,7 +62,7 @@ Out: TypeAlias = Annotated[
 ]
 Access: TypeAlias = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--access",
         metavar="FILE|starlink",
         help="Add the delay, loss and outages of a user terminal's access link: starlink, or a "
@@ -71,7 +70,7 @@ Access: TypeAlias = Annotated[
     ),
 ]
 AccessSeed: TypeAlias = Annotated[
-    int, typer.Option("--seed", min=0, help="Random seed of the access model.")
+    int, Option("--seed", min=0, help="Random seed of the access model.")
 ]
 
 _NOT_REPEATED = ("out", "no_out", "json")
@@ -81,7 +80,7 @@ _NOT_REPEATED = ("out", "no_out", "json")
 class StudyCommand:
     """One invocation of a study command: loads its constellation and outputs its results."""
 
-    def __init__(self, context: typer.Context, folder: Path | None) -> None:
+    def __init__(self, context: click.Context, folder: Path | None) -> None:
         self._context = context
         self.folder = folder
         """The folder to write the results to, or None under `--no-out`."""
@@ -147,7 +146,7 @@ class StudyCommand:
                 yield from flag if each is True else (*flag, str(each))
 
 
-def start_study(context: typer.Context) -> StudyCommand:
+def start_study(context: click.Context) -> StudyCommand:
     """Return the `StudyCommand` for this invocation.
 
     The output folder is checked first, so a folder that is in use is rejected before any work is

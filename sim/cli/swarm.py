@@ -8,9 +8,10 @@ from pathlib import Path
 from statistics import median
 from typing import Annotated
 
-import typer
+import click
 
 from meshd.base.names import some_names
+from meshd.base.options import Argument, Option
 from meshd.cli.out_option import is_stdout
 from meshd.cli.output import Json, print_fields
 from meshd.host.adapters.output_file import write_file
@@ -54,27 +55,27 @@ COSTS_LISTED = 5
 """Number of the costliest seeds that the text report names. JSON has every seed."""
 
 Seeds = Annotated[
-    int, typer.Option(min=1, help="Number of seeds to run. Each seed generates one scenario.")
+    int, Option(min=1, help="Number of seeds to run. Each seed generates one scenario.")
 ]
 OnlyPasses = Annotated[
     bool,
-    typer.Option("--passes", help="Run only seeds whose satellites have gaps of hours."),
+    Option("--passes", help="Run only seeds whose satellites have gaps of hours."),
 ]
 OnlyTruth = Annotated[
     bool,
-    typer.Option("--truth", help="Run only seeds whose passes or clocks differ from the plan."),
+    Option("--truth", help="Run only seeds whose passes or clocks differ from the plan."),
 ]
 OnlyOverload = Annotated[
     bool,
-    typer.Option("--overload", help="Run only seeds whose links are slow and overloaded."),
+    Option("--overload", help="Run only seeds whose links are slow and overloaded."),
 ]
 OnlyVersions = Annotated[
     bool,
-    typer.Option("--versions", help="Run only seeds whose sky changes during the run."),
+    Option("--versions", help="Run only seeds whose sky changes during the run."),
 ]
 Cluster = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--cluster",
         help=f"Add {CLUSTER_FIRST_SEED:,} to each seed. Those seeds also have users, priorities, "
         "wide shards, unequal nodes and published outputs.",
@@ -82,7 +83,7 @@ Cluster = Annotated[
 ]
 Unattended = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--unattended",
         help=f"Add {UNATTENDED_FIRST_SEED:,} to each seed. Those seeds have standing jobs, small "
         "disks, flipped bits, wrong dates, retentions and renewals.",
@@ -90,7 +91,7 @@ Unattended = Annotated[
 ]
 Chains = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--chains",
         help=f"Add {CHAIN_SEEDS.start:,} to each seed. In those seeds, faults strike while jobs "
         "publish, follow and reuse outputs.",
@@ -98,15 +99,15 @@ Chains = Annotated[
 ]
 FailingScenario = Annotated[
     Path | None,
-    typer.Argument(
+    Argument(
         help="Scenario file that violates an invariant. Default: the scenario that `meshsim "
         "swarm` generates from --seed."
     ),
 ]
-FailingSeed = Annotated[int, typer.Option(help="Random seed with which the scenario fails.")]
+FailingSeed = Annotated[int, Option(help="Random seed with which the scenario fails.")]
 ShrunkFile = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--out",
         "-o",
         help="File to write the reduced scenario to, or - for stdout. Default: shrunk-SEED.toml.",
@@ -162,7 +163,7 @@ def swarm(
     else:
         _show(campaign, wall_s, missing, goals)
     if campaign.failed or missing:
-        raise typer.Exit(EXIT_UNMET)
+        raise click.exceptions.Exit(EXIT_UNMET)
 
 
 def _offset(*, is_filtered: bool, cluster: bool, unattended: bool, chains: bool) -> int:

@@ -10,11 +10,12 @@ from math import isinf
 from pathlib import Path
 from typing import Annotated
 
-import typer
+import click
 from msgspec.structs import replace
 
 from meshd.base.distribution import installed_version
 from meshd.base.intake.functions import output_to_stderr
+from meshd.base.options import Option
 from meshd.cli.output import Json, format_duration, table_lines
 from meshd.host.adapters.terminal import (
     can_redraw,
@@ -93,14 +94,14 @@ _SHORTFALLS = ("lost", "held", "failed", "unfinished")
 
 Seeds = Annotated[
     str,
-    typer.Option(
+    Option(
         help="Random seeds to run: an inclusive range (0..31), a list (1,2,5), or a mix of both. "
         f"Confidence intervals need at least {SEEDS_NEEDED}."
     ),
 ]
 Changes = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--set",
         help="Scenario key and the values to try, such as link.loss=0,0.01. Repeat the option to "
         "run every combination of values.",
@@ -108,7 +109,7 @@ Changes = Annotated[
 ]
 Processes = Annotated[
     int | None,
-    typer.Option(
+    Option(
         min=1,
         max=1_024,
         help="Number of local worker processes. Default: one per available core, but a single one "
@@ -117,7 +118,7 @@ Processes = Annotated[
 ]
 DaskAddress = Annotated[
     str,
-    typer.Option(
+    Option(
         metavar="ADDRESS",
         help="Run on the Dask cluster whose scheduler has this address, such as "
         "tcp://10.0.0.7:8786. Default: run on this machine.",
@@ -125,7 +126,7 @@ DaskAddress = Annotated[
 ]
 Out = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--out", "-o", help="Folder to write the results to. Default: runs/SCENARIO-DRIVER-sweep."
     ),
 ]
@@ -168,7 +169,7 @@ def sweep(
         interrupted(error, hint)
     _print_summary(summary, failed, folder, json)
     if not all(record is not None and record.met for record in records_of(prepared)):
-        raise typer.Exit(EXIT_UNMET)
+        raise click.exceptions.Exit(EXIT_UNMET)
 
 
 def check_worker_options(processes: int | None, dask: str) -> None:

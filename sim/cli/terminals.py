@@ -6,9 +6,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 
 from meshd.base.intake.places import split_places
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of
 from meshd.host.adapters.sky_files import load_stations
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
 
 Fixed = Annotated[
     int | None,
-    typer.Option(
+    Option(
         min=0,
         help="Number of fixed terminals to scatter around cities, in proportion to population. "
         "Default: 10000 if no other terminals are given, otherwise 0.",
@@ -46,7 +47,7 @@ Fixed = Annotated[
 ]
 Flying = Annotated[
     int,
-    typer.Option(
+    Option(
         min=0,
         help="Number of airliners, each with a terminal, that fly between cities chosen in "
         "proportion to population.",
@@ -54,54 +55,52 @@ Flying = Annotated[
 ]
 Terminal = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         help="Add fixed terminals at these places: city names, LAT,LON in degrees, or a CSV file. "
         "Repeatable."
     ),
 ]
 Flight = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         help="Add an airliner that flies through these places at 900 km/h, such as London,Tokyo. "
         "Repeatable."
     ),
 ]
 Ship = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         help="Add a ship that sails through these places at 20 knots, such as 'Lisbon;38.5,-28'. "
         "Repeatable."
     ),
 ]
 TrackFiles = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         help="Add a terminal for each vehicle in this file of timed positions: GPX, CSV, or a "
         "download of AIS, OpenSky or Flightradar24. Repeatable."
     ),
 ]
 Policy = Annotated[
     str,
-    typer.Option(
+    Option(
         help="How a terminal selects its satellite: highest (elevation), quickest (lowest delay "
         "to a gateway), random, sticky (keep the current one, then the highest), longest (keep "
         "the current one, then the last to set), or your own FILE.py:FUNCTION."
     ),
 ]
-Slot = Annotated[str, typer.Option(help="Interval at which terminals reselect their satellite.")]
+Slot = Annotated[str, Option(help="Interval at which terminals reselect their satellite.")]
 Switch = Annotated[
     str,
-    typer.Option(
+    Option(
         help="Time for which a terminal receives nothing while it switches to another satellite."
     ),
 ]
-Rate = Annotated[str, typer.Option(help="Downlink data rate of each terminal.")]
-BeamRate = Annotated[
-    str, typer.Option(help="Capacity of each satellite beam, before any rain fade.")
-]
+Rate = Annotated[str, Option(help="Downlink data rate of each terminal.")]
+BeamRate = Annotated[str, Option(help="Capacity of each satellite beam, before any rain fade.")]
 Follow = Annotated[
     int,
-    typer.Option(
+    Option(
         min=0,
         help="Number of --fixed and --flying terminals that get their own rows in the CSV tables. "
         "Individually added terminals always do.",
@@ -109,9 +108,7 @@ Follow = Annotated[
 ]
 Seed = Annotated[
     int,
-    typer.Option(
-        min=0, help="Random seed for terminal positions, satellite selection and --access."
-    ),
+    Option(min=0, help="Random seed for terminal positions, satellite selection and --access."),
 ]
 
 DEFAULT_TERMINALS = 10_000
@@ -122,7 +119,7 @@ DEFAULT_GATEWAYS = 100
 
 
 def terminals(
-    context: typer.Context,
+    context: click.Context,
     fixed: Fixed = None,
     flying: Flying = 0,
     terminal: Terminal = None,
@@ -271,7 +268,7 @@ ELEVATIONS_DEG = (10, 25, 40, 60, 90)
 def rain(
     place: Annotated[
         str,
-        typer.Argument(
+        Argument(
             help="Location of the ground station: a city, or LAT,LON in degrees with an optional "
             "altitude in metres, such as 50.1,8.7,110."
         ),

@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Annotated
 
 import msgspec
-import typer
 
+from meshd.base.options import Argument, Option
 from meshd.host.adapters.compiler import compile_on_demand
 from meshd.host.adapters.terminal import print_line, print_status
 from meshd.orbits.sky import parse_duration
@@ -26,20 +26,18 @@ from sim.scenario.schema import WHOLE_MODES, Mode
 from sim.scenario.script_actions import CALLS_FILE
 from sim.sweep.signals import undisturbed
 
-Folder = Annotated[Path, typer.Argument(help="Folder written by `meshsim run`.")]
+Folder = Annotated[Path, Argument(help="Folder written by `meshsim run`.")]
 Node = Annotated[
     str,
-    typer.Option(help="Show only the nodes that match this name, with * and ? as wildcards."),
+    Option(help="Show only the nodes that match this name, with * and ? as wildcards."),
 ]
 Begin = Annotated[
     str,
-    typer.Option(
-        "--since", help="Show entries from this time on, measured from the start of the run."
-    ),
+    Option("--since", help="Show entries from this time on, measured from the start of the run."),
 ]
 End = Annotated[
     str,
-    typer.Option(
+    Option(
         "--until",
         help="Show only entries before this time, measured from the start of the run, such as "
         "10.2s. Default: show all up to the end.",

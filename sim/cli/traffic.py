@@ -8,9 +8,10 @@ from pathlib import Path
 from statistics import fmean
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-import typer
+import click
 
 from meshd.base.intake.functions import is_function_name
+from meshd.base.options import Option
 from meshd.cli.output import (
     Catalog,
     Constellation,
@@ -32,22 +33,22 @@ if TYPE_CHECKING:
 
 DemandOption = Annotated[
     str,
-    typer.Option(
+    Option(
         help="Traffic demand: gravity (a gravity model of city populations), a CSV file with a "
         "list of pairs or a matrix, or your own FILE.py:FUNCTION."
     ),
 ]
 Cities = Annotated[
     int,
-    typer.Option(
+    Option(
         help="Number of cities that exchange traffic, largest first; at most 4,000. Not used with "
         "a CSV demand."
     ),
 ]
-Total = Annotated[str, typer.Option(help="Total demand of all pairs in the gravity model.")]
+Total = Annotated[str, Option(help="Total demand of all pairs in the gravity model.")]
 DistancePower = Annotated[
     float,
-    typer.Option(
+    Option(
         min=0,
         max=4,
         help="Distance exponent of the gravity model: a pair's demand is divided by its distance "
@@ -56,7 +57,7 @@ DistancePower = Annotated[
 ]
 Pairs = Annotated[
     int,
-    typer.Option(
+    Option(
         min=1,
         max=200_000,
         help="Maximum number of city pairs in the gravity model. If there are more, a weighted "
@@ -64,23 +65,23 @@ Pairs = Annotated[
     ),
 ]
 Paths = Annotated[
-    int, typer.Option(help="Number of link-disjoint shortest paths that each pair may use.")
+    int, Option(help="Number of link-disjoint shortest paths that each pair may use.")
 ]
 OptimumOption = Annotated[
     Literal["paths", "links", "none"],
-    typer.Option(
+    Option(
         help="How to compute the maximum total throughput. paths: over the paths of the fair "
         "allocation; links: over any paths, for small cases only; none: skip it."
     ),
 ]
 Span = Annotated[
     str | None,
-    typer.Option("--for", help="Time span to study, such as 10m or 1h. Default: a single instant."),
+    Option("--for", help="Time span to study, such as 10m or 1h. Default: a single instant."),
 ]
-Step = Annotated[str, typer.Option(help="Time step at which the allocation is recomputed.")]
+Step = Annotated[str, Option(help="Time step at which the allocation is recomputed.")]
 Packets = Annotated[
     int,
-    typer.Option(
+    Option(
         min=0,
         help="Number of packets to send through simulated nodes, to check the fair rates of the "
         "first time step. 0 skips the check.",
@@ -89,7 +90,7 @@ Packets = Annotated[
 
 
 def traffic(
-    context: typer.Context,
+    context: click.Context,
     demand: DemandOption = "gravity",
     cities: Cities = 100,
     total: Total = "5Tbps",

@@ -4,8 +4,9 @@ import math
 from dataclasses import replace
 from typing import Annotated, Any
 
-import typer
+import click
 
+from meshd.base.options import Argument, Option
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, PlanFile, print_definitions
 from meshd.host.adapters.terminal import working
 from sim.cli.options import NoOut
@@ -13,21 +14,21 @@ from sim.cli.studies import Out, Start, StudyCommand, format_gbps, start_study
 from sim.report.study_folder import Findings
 
 Source = Annotated[
-    str, typer.Argument(help="Site that has the data: a city, a satellite, or LAT,LON in degrees.")
+    str, Argument(help="Site that has the data: a city, a satellite, or LAT,LON in degrees.")
 ]
-Target = Annotated[str, typer.Argument(help="Site that receives the data, in the same forms.")]
-Size = Annotated[str, typer.Option(help="Amount of data, such as 500GB, 20TB or 1PB.")]
+Target = Annotated[str, Argument(help="Site that receives the data, in the same forms.")]
+Size = Annotated[str, Option(help="Amount of data, such as 500GB, 20TB or 1PB.")]
 Rate = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Data rate of every link, such as 100Gbps. Default: 100Gbps for lasers and 10Gbps "
         "for ground links, or what --link isl_rate_bps=... and ground_rate_bps=... set."
     ),
 ]
-Paths = Annotated[int, typer.Option(help="Maximum number of parallel paths, from 1 to 16.")]
+Paths = Annotated[int, Option(help="Maximum number of parallel paths, from 1 to 16.")]
 Complete = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--complete",
         help="Schedule every path for up to 31 days, however long that takes to compute. Without "
         "it, the rest of a long transfer is extrapolated after about 20 s of computing.",
@@ -47,7 +48,7 @@ OPTIMUM_METHODS = {
 
 
 def transfer(
-    context: typer.Context,
+    context: click.Context,
     source: Source,
     target: Target,
     size: Size = "1PB",

@@ -6,9 +6,10 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
-import typer
+import click
 from msgspec.structs import asdict
 
+from meshd.base.options import Argument, Option
 from meshd.base.units import format_rate
 from meshd.cli.output import Catalog, Constellation, Json, LinkRules, print_fields, print_table
 from meshd.host.adapters.access_files import credits_of, format_access, read_access
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
 
 File = Annotated[
     list[Path],
-    typer.Argument(
+    Argument(
         help="File of measured round-trip times: any table with a time and a round trip, or "
         "a file of `ping -D`, irtt, LENS, RIPE Atlas, WetLinks or starlink-grpc-tools. "
         "With --craft, one table of time, load and temperature for each run."
@@ -50,32 +51,32 @@ File = Annotated[
 ]
 Terminal = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Location of the user terminal that took the measurements: a city, or LAT,LON in "
         "degrees, such as 48.46,-123.31. Required for round trips."
     ),
 ]
 Pop = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Location of the terminal's point of presence (PoP): a city, or LAT,LON in degrees. "
         "Required for round trips."
     ),
 ]
 Server = Annotated[
     str | None,
-    typer.Option(
+    Option(
         help="Location of the server that was probed: a city, or LAT,LON in degrees. Default: the "
         "point of presence."
     ),
 ]
 Series = Annotated[
     str | None,
-    typer.Option(help="Name of the probe, target or hop to use, if the file contains several."),
+    Option(help="Name of the probe, target or hop to use, if the file contains several."),
 ]
 ColumnNames = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--columns",
         metavar="TIME,RTT",
         help="Columns of a table that hold the time and the round trip, by name or by number from "
@@ -85,7 +86,7 @@ ColumnNames = Annotated[
 ]
 Fit = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         metavar="FILE.toml",
         help="Fit an access profile to the measurements and write it to this file, for --access. "
         "A second fit, to the first half alone, is tested on the second half. With --craft, fit a "
@@ -94,7 +95,7 @@ Fit = Annotated[
 ]
 Capacity = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         metavar="TRACE",
         help="Make --fit also fit the variation of the data rate to this trace of a link's "
         "capacity, in Mahimahi's format or as a trace.csv.",
@@ -102,7 +103,7 @@ Capacity = Annotated[
 ]
 Craft = Annotated[
     str | None,
-    typer.Option(
+    Option(
         metavar="FILE|NAME",
         help="Compare temperatures instead of round trips, with those of this spacecraft: a file, "
         "or a built-in one such as cubesat.",
@@ -110,11 +111,11 @@ Craft = Annotated[
 ]
 Volts = Annotated[
     float | None,
-    typer.Option(help="Supply voltage of the computer, if the load for --craft is a current."),
+    Option(help="Supply voltage of the computer, if the load for --craft is a current."),
 ]
 From = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--at",
         help="Start of the comparison: a time, or an offset from the first probe such as +2h. "
         "Default: the first probe.",
@@ -122,7 +123,7 @@ From = Annotated[
 ]
 Span = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--for",
         help="Time span to compare, such as 30m. Default: up to the last probe, but at most 6 "
         "hours.",
@@ -140,7 +141,7 @@ ERRORS_MAX = {"p5": 0.1, "p50": 0.15, "p95": 0.3}
 
 
 def validate(
-    context: typer.Context,
+    context: click.Context,
     file: File,
     terminal: Terminal = None,
     pop: Pop = None,
@@ -184,7 +185,7 @@ def validate(
         command.deliver(craft_findings(context.params), show_craft)
 
 
-def _check_options(context: typer.Context) -> None:
+def _check_options(context: click.Context) -> None:
     """Check that the options are all for round trips or all for temperatures."""
     options = context.params
     if options["craft"] is not None:

@@ -4,8 +4,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
+from meshd.base.options import Argument, Option
 from meshd.cli.dashboard import NoOpen, Port, show_page
 from meshd.cli.output import Json
 from meshd.host.adapters.terminal import print_status, working
@@ -16,13 +15,11 @@ from sim.report.run_folder import read_run
 def view(
     folder: Annotated[
         Path,
-        typer.Argument(
-            help="Folder written by `meshsim run`, or the folder of one run within a sweep."
-        ),
+        Argument(help="Folder written by `meshsim run`, or the folder of one run within a sweep."),
     ],
     run_code: Annotated[
         bool,
-        typer.Option(
+        Option(
             "--run-code",
             help="Allow the Python link policy and routing rule saved with the run to execute. "
             "Without this option, only the start of such a run is shown.",

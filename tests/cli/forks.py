@@ -95,7 +95,6 @@ def _serve(socket_path: str) -> None:
             import_module(module.name)
     load_compiled()
     _load_offline_kernels()
-    _build_parser_once()
     gc.freeze()  # Keep the garbage collector of each fork from scanning these objects.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     with socket.socket(socket.AF_UNIX) as listener:
@@ -123,15 +122,6 @@ def _load_offline_kernels() -> None:
     for timeline in (None, "1m"):
         query = RouteQuery(at="2026-01-01T00:00:00Z", timeline=timeline)
         offline_routes([("London", "Sydney")], (), [iridium], query)
-
-
-def _build_parser_once() -> None:
-    """Parse one command line before forking, since Typer's first parse takes 0.2 s."""
-    import typer.main
-
-    from meshd.cli import app
-
-    typer.main.get_command(app).commands["up"].make_context("up", [])
 
 
 def _run_request(connection: socket.socket) -> None:

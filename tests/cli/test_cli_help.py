@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from typer.main import get_command
 
 from meshd.base.distribution import installed_version
 from meshd.cli import app
@@ -30,9 +29,9 @@ SCRIPTS = {
 
 def offered(*words: str) -> list[str]:
     typed = {"COMP_WORDS": " ".join(["meshd", *words]), "COMP_CWORD": str(len(words))}
-    run = meshd(_MESHD_COMPLETE="complete_bash", **typed)
+    run = meshd(_MESHD_COMPLETE="bash_complete", **typed)
     assert (run.code, run.err) == (0, "")
-    return run.out.split()
+    return re.findall(r"^plain,(.*)", run.out, re.MULTILINE)
 
 
 def test_the_help_names_every_command_on_50_lines() -> None:
@@ -44,7 +43,7 @@ def test_the_help_names_every_command_on_50_lines() -> None:
     listed = re.findall(r"^  ([a-z]+)  ", described, re.MULTILINE)
     assert listed[:3] == ["demo", "local", "links"]
     listed += re.findall(r"[a-z]+", named.partition(":")[2].partition("Exit codes")[0])
-    assert sorted(listed) == sorted(get_command(app).commands)
+    assert sorted(listed) == sorted(app.commands)
     assert meshd().err == meshd("-h").out
 
 

@@ -6,10 +6,10 @@ import time
 from pathlib import Path
 from typing import Any
 
+import click
 import numpy as np
 import pytest
 import trio
-import typer
 
 from meshd.cli.job import cancel
 from meshd.client import Job, Mesh
@@ -173,7 +173,7 @@ async def test_an_unconfirmed_cancellation_is_reported_as_pending(
 
     app = control_app([Operation("POST", "/v1/jobs/{job}/cancel", "", still_runs)])
     async with serving(tmp_path, app):
-        with pytest.raises(typer.Exit) as ended:
+        with pytest.raises(click.exceptions.Exit) as ended:
             await trio.to_thread.run_sync(cancel, "abc", tmp_path)
     assert ended.value.exit_code == 7
     assert "abc is being cancelled" in capsys.readouterr().err

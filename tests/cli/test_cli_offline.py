@@ -171,10 +171,9 @@ def test_offline_links_of_a_city() -> None:
 def test_every_command_shows_an_example() -> None:
     from meshd.cli import app
 
-    groups = [each.typer_instance for each in app.registered_groups]
-    for command in (c for group in (app, *groups) for c in group.registered_commands):
-        assert command.callback is not None
-        assert "Example: meshd " in (command.help or command.callback.__doc__ or ""), command.name
+    for entry in app.commands.values():
+        for command in getattr(entry, "commands", {"": entry}).values():
+            assert "Example: meshd " in command.help, command.name
 
 
 @pytest.mark.parametrize(

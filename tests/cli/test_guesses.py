@@ -4,9 +4,9 @@ import re
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
-import typer
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 import sim.cli
 from meshd.cli import GUESSED_COMMANDS, OUTPUT_OPTIONS, build_app
@@ -21,7 +21,7 @@ from tests.docs.blocks import BLOCKS, ROOT
 from tests.docs.reference_cli import visible_commands
 from tests.docs.reference_errors import MESH_CODES, WORK_CODES
 
-PROGRAM = typer.main.get_command(build_app())
+PROGRAM = build_app()
 COMMANDS = visible_commands()
 
 
@@ -54,9 +54,9 @@ def test_only_an_output_that_may_be_a_folder_takes_the_name_of_one(path: str) ->
     for name, command in COMMANDS.items():
         for option in (each for each in command.params if each.opts[0] in OUTPUT_OPTIONS):
             program, *_, last = name.split()
-            parent = typer.Context(PROGRAM)
+            parent = click.Context(PROGRAM)
             if name == "meshd job result":
-                parent = typer.Context(PROGRAM.commands["job"], parent)
+                parent = click.Context(PROGRAM.commands["job"], parent)
             words = [*required_words(command), option.opts[0], path]
             if option.help.startswith("Folder") or name in ("meshd job result", "meshd export"):
                 command.make_context(last, words, parent)
@@ -81,7 +81,7 @@ def test_every_output_option_offers_stdout_or_refuses_a_dash() -> None:
                 continue
             words = required_words(command)
             command.make_context(name, [*words, option.opts[0], "./-"])
-            with pytest.raises(typer.BadParameter, match="cannot go to stdout"):
+            with pytest.raises(click.BadParameter, match="cannot go to stdout"):
                 command.make_context(name, [*words, option.opts[0], "-"])
 
 
@@ -201,7 +201,7 @@ def test_an_option_after_a_script_is_not_taken_from_it(option: str) -> None:
 
 @pytest.mark.parametrize("command", ["run", "job run"])
 def test_two_time_limits_are_refused(command: str) -> None:
-    with pytest.raises(typer.BadParameter, match="give only one"):
+    with pytest.raises(click.BadParameter, match="give only one"):
         run_here(*command.split(), "--timeout", "5s", "--deadline=9s", "x.py")
 
 

@@ -5,7 +5,6 @@ import subprocess
 import sys
 
 import pytest
-from typer.main import get_command
 
 import meshd.cli
 import sim.cli
@@ -18,8 +17,8 @@ def summaries(command) -> dict:
 
 @pytest.mark.parametrize("cli", [meshd.cli, sim.cli])
 def test_the_overview_describes_each_command_as_its_function_does(cli):
-    listed = summaries(get_command(cli.PROGRAM.build(only_lists=True)))
-    assert listed == summaries(get_command(cli.app))
+    listed = summaries(cli.PROGRAM.build(only_lists=True))
+    assert listed == summaries(cli.app)
     assert all(summary for summary, _ in listed.values())
 
 
@@ -31,7 +30,7 @@ def test_the_overview_describes_each_command_as_its_function_does(cli):
         ("", "meshd job -h", "Submit a job file", ""),
         ("", "meshsim --help", "Run one scenario", ""),
         ("bash", "meshd job l", "logs", ""),
-        ("zsh", "meshd backu", '"backup":"', ""),
+        ("zsh", "meshd backu", "backup", ""),
         ("fish", "meshd job ls --js", "--json", "meshd.cli.job_ls"),
         ("bash", "meshsim sw", "swarm", ""),
     ],
@@ -40,11 +39,9 @@ def test_help_and_completion_import_only_the_command_in_question(shell, line, pr
     program, *words = line.split()
     package = {"meshd": "meshd.cli", "meshsim": "sim.cli"}[program]
     asked = {
-        f"_{program.upper()}_COMPLETE": f"complete_{shell}",
+        f"_{program.upper()}_COMPLETE": f"{shell}_complete",
         "COMP_WORDS": line,
-        "COMP_CWORD": str(len(words)),
-        "_TYPER_COMPLETE_ARGS": line,
-        "_TYPER_COMPLETE_FISH_ACTION": "get-args",
+        "COMP_CWORD": words[-1] if shell == "fish" else str(len(words)),
     }
     code = f"import atexit, sys, {package}; atexit.register(lambda: print('', *sys.modules))"
     command = [sys.executable, "-c", f"{code}; {package}.main()", *([] if shell else words)]

@@ -3,7 +3,6 @@
 import re
 
 import pytest
-import typer.main
 
 from meshd.cli import GROUPS, SECTIONS, build_app
 from meshd.client import Mesh
@@ -36,7 +35,7 @@ def reading_commands():
         verbs = READING_VERBS.intersection(member.partition(".")[2] for member in members)
         commands += [(group, verb) for verb in sorted(verbs) if group != "local"]
     for words in commands:
-        command = typer.main.get_command(build_app(*words))
+        command = build_app(*words)
         for word in words:
             command = command.commands[word]
         if any(each.name == "home" for each in command.params):

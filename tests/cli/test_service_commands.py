@@ -3,12 +3,13 @@
 from collections import defaultdict
 from typing import Any
 
+import click
 import pytest
-import typer
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.base.python_version import python_version
 from meshd.cli import service_run, services
+from meshd.cli.parameters import command_of
 from meshd.client import Mesh, requirements
 from meshd.client.connection import Client
 from meshd.host.jobfiles.service_settings import dropped
@@ -21,8 +22,7 @@ CUT = {"service": "s", "turn": 7, "state": "cid", "text": "12", "is_cut": True}
 
 
 def invoke(command, line: str) -> str:
-    app = typer.Typer()
-    app.command()(command)
+    app = command_of(click.Command, "run", command)
     result = CliRunner().invoke(app, line, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result.stdout

@@ -4,8 +4,8 @@ import json
 from urllib.parse import parse_qsl
 
 import pytest
+from click.testing import CliRunner
 from openapi_schema_validator import OAS30ReadValidator
-from typer.testing import CliRunner
 
 from meshd.cli import build_app
 from meshd.host.adapters.sky_files import load_stations

@@ -2,11 +2,12 @@
 
 from typing import Any
 
+import click
 import pytest
-import typer
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.cli import service_run
+from meshd.cli.parameters import command_of
 from meshd.client import InputError, Job, Mesh, Placement, Region
 from meshd.client.connection import Client
 
@@ -36,8 +37,7 @@ def requests(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     ],
 )
 def test_the_client_starts_what_the_command_does(requests, tmp_path, caplog, options, region):
-    app = typer.Typer()
-    app.command()(service_run.run)
+    app = command_of(click.Command, "run", service_run.run)
     line = f"count --home {tmp_path} --guardians 3 --interval 1m --region {options} -- cat"
     assert CliRunner().invoke(app, line, catch_exceptions=False).exit_code == 0
     job = Job(command=["cat"], estimate_s=1, guardians=3, placement=Placement(region=region))

@@ -1,11 +1,9 @@
-"""Generates the command reference, `docs/reference/cli.md`, from the Typer applications."""
+"""Generates the command reference, `docs/reference/cli.md`, from the Click commands."""
 
 import re
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
-
-import typer
 
 import meshd.cli
 import sim.cli
@@ -33,7 +31,7 @@ def render() -> str:
     )
     return page(
         "Commands",
-        "the typer applications in `meshd/cli` and `sim/cli`",
+        "the commands in `meshd/cli` and `sim/cli`",
         INTRODUCTION,
         index,
         *(_section(name, command) for name, command in commands),
@@ -46,7 +44,7 @@ def visible_commands() -> dict[str, Any]:
     return {
         name: command
         for program, app in (("meshd", meshd.cli.app), ("meshsim", sim.cli.app))
-        for name, command in _commands(program, typer.main.get_command(app))
+        for name, command in _commands(program, app)
     }
 
 
@@ -105,7 +103,7 @@ def _meaning(parameter: Any) -> tuple[str, str]:
     text = str(parameter.help or "")
     if found := _DEFAULT.search(text):
         return found[1] or found[2], _DEFAULT.sub("", text)
-    default = parameter.default
+    default = None if parameter.required else parameter.default
     if callable(default) or default is False or default in (None, "", (), []):
         return "", text
     return code(str(default)), text

@@ -1,10 +1,9 @@
 """Generates the configuration page from the fields and docstrings of `Config`."""
 
-from typing import Any
-
 import msgspec
 from msgspec import inspect as types
 
+from meshd.cli import build_app
 from meshd.host.config import LISTS, PREFIX, Config
 from tests.docs.markdown_tables import code, field_docs, page, table
 
@@ -59,12 +58,7 @@ def render() -> str:
 
 def _flags() -> set[str]:
     """Return the parameter names of the options of `meshd up`."""
-    import typer
-
-    import meshd.cli
-
-    group: Any = typer.main.get_command(meshd.cli.app)
-    return {option.name for option in group.commands["up"].params}
+    return {option.name for option in build_app("up").commands["up"].params}
 
 
 def _default(field: types.Field) -> str:

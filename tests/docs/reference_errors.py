@@ -10,8 +10,6 @@ from collections.abc import Collection
 from functools import cache
 from pathlib import Path
 
-import typer
-
 import meshd.cli
 from tests.docs.error_codes_mesh import MESH_CODES
 from tests.docs.error_codes_simulation import SIMULATION_CODES
@@ -46,7 +44,7 @@ stable, so scripts can rely on them. Messages may change between releases."""
 
 def render() -> str:
     """Return the errors page as Markdown."""
-    epilog = str(typer.main.get_command(meshd.cli.app).epilog)
+    epilog = str(meshd.cli.app.epilog)
     exits = [
         text.strip(" .").split(" ", 1) for text in epilog.removeprefix("Exit codes:").split(",")
     ]

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.orbits.sky.cities import CITIES
 from sim.cli import app, emulate

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.queries.scene.schema import InstantRequest, PairRequest, SceneRequest
 from protocols.types import MILLISECOND, SECOND

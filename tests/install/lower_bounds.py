@@ -29,7 +29,7 @@ SMOKE_TESTS = {
     "tests/apps/serving/test_model_endings.py": "anyio libp2p multiaddr",
     "tests/apps/serving/test_model_folders.py": "huggingface-hub ml-dtypes safetensors",
     "tests/apps/serving/test_tools_and_schemas.py": "llguidance",
-    "tests/cli/test_cli_maintenance.py": "h11 psutil tomlkit typer",
+    "tests/cli/test_cli_maintenance.py": "h11 psutil click tomlkit",
     "tests/cli/test_cli_watch.py::test_the_tcp_port_for_metrics_serves_nothing_else": (
         "hypercorn prometheus-client"
     ),

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 from packaging.version import Version
-from typer.testing import CliRunner
 
 from meshd.core.revision import RELEASE_OF_REVISION, REVISION
 from meshd.host.adapters.identity import verify

@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
-from typer.testing import CliRunner
 
 from meshd.host.adapters.access_files import format_access, read_access
 from meshd.orbits.contacts.access_profile import TICK_NS, AccessLink, AccessProfile

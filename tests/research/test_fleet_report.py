@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.orbits.sky import shells_of
 from meshd.orbits.sky.hypatia_presets import HYPATIA_PRESETS

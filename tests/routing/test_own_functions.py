@@ -11,7 +11,7 @@ from pathlib import Path
 import networkx
 import numpy as np
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 import protocols
 from meshd.base.intake.functions import UserFunction

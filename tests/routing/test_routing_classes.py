@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.base.intake.functions import UserFunction
 from meshd.demo.fleet import open_fleet

@@ -4,8 +4,7 @@ from pathlib import Path
 from textwrap import dedent, indent
 from typing import Any
 
-from click.testing import Result
-from typer.testing import CliRunner
+from click.testing import CliRunner, Result
 
 from sim.cli import app
 from sim.experiment import DriverName, open_scenario, run_experiment

@@ -5,7 +5,7 @@ import gc
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from sim.cli import app
 from sim.scenario.files import to_toml

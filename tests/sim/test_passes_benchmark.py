@@ -5,7 +5,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.cluster.cluster import Cluster
 from meshd.core import PlanLoaded, StatementAccepted

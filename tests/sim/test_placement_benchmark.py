@@ -5,7 +5,7 @@ from dataclasses import replace
 import networkx
 import numpy as np
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from protocols.types import SECOND
 from sim.benchmarks.baseline_policies import BeaconPolicy, Oracle, RandomPolicy

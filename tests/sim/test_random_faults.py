@@ -4,7 +4,7 @@ import pickle
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from protocols.types import HOUR, MINUTE, SECOND
 from sim import Simulation

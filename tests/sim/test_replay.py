@@ -8,8 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 import trio
-from click.testing import Result
-from typer.testing import CliRunner
+from click.testing import CliRunner, Result
 
 from meshd.core import Effect, Event, PayloadArrived
 from meshd.host.adapters.identity import verify

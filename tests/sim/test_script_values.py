@@ -4,7 +4,7 @@ import math
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from sim.cli import app
 from sim.report.run_folder import read_run

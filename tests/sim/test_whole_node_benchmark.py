@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.network.gossip.beacon_reach import BEACON_TICK_NS, ROUTINE_HOPS, SMALL_MESH_MEMBERS
 from meshd.scheduler.placement.slots import SlotTask

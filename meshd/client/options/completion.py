@@ -6,8 +6,7 @@ plain words without shell metacharacters are therefore offered.
 
 import re
 from pathlib import Path
-
-import typer
+from typing import Any
 
 from meshd.base.names import base_characters, fold
 from meshd.client.connection import Client
@@ -20,7 +19,7 @@ _PLAIN = re.compile(r"\w[\w.+-]*")
 """Pattern for names that are safe to offer to a shell without quoting."""
 
 
-def complete_node(context: typer.Context) -> list[str]:
+def complete_node(context: Any) -> list[str]:
     """Return the names of the known nodes as single shell words.
 
     "New York" is offered as "New-York", which the daemon accepts because it compares names word by
@@ -32,27 +31,27 @@ def complete_node(context: typer.Context) -> list[str]:
     )
 
 
-def complete_job(context: typer.Context) -> list[str]:
+def complete_job(context: Any) -> list[str]:
     return _plain(_column(context, "/v1/jobs", "job"))
 
 
-def complete_service(context: typer.Context) -> list[str]:
+def complete_service(context: Any) -> list[str]:
     return _plain(_column(context, "/v1/services", "service"))
 
 
-def complete_resident(context: typer.Context) -> list[str]:
+def complete_resident(context: Any) -> list[str]:
     return _plain(_column(context, "/v1/residents", "name"))
 
 
-def complete_model(context: typer.Context) -> list[str]:
+def complete_model(context: Any) -> list[str]:
     return _plain(_column(context, "/v1/served", "name"))
 
 
-def complete_blob(context: typer.Context) -> list[str]:
+def complete_blob(context: Any) -> list[str]:
     return _plain(_column(context, "/v1/blobs", "cid"))
 
 
-def _column(context: typer.Context, path: str, key: str) -> list[str]:
+def _column(context: Any, path: str, key: str) -> list[str]:
     """Return the `key` field of each row at an API path, or [] if the daemon does not respond."""
     home = context.params.get("home")
     try:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
 from typing import Any, get_args, get_type_hints
 
-from typer.models import OptionInfo
+from meshd.base.options import Option
 
 
 @dataclass(frozen=True)
@@ -18,16 +18,15 @@ class GroupOption:
     default: Any
 
     @property
-    def info(self) -> OptionInfo:
+    def info(self) -> Option:
         info = get_args(self.annotation)[1]
-        assert isinstance(info, OptionInfo)
+        assert isinstance(info, Option)
         return info
 
     @property
     def key(self) -> str:
         """The option's long name without its dashes, which is its key in a project's table."""
-        # In an annotation, Typer takes the first name for the option's default.
-        return str(self.info.default).removeprefix("--").partition("/")[0]
+        return self.info.names[0].removeprefix("--").partition("/")[0]
 
 
 def options_of(group: Any) -> Iterator[GroupOption]:

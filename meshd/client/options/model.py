@@ -5,8 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
-import typer
-
+from meshd.base.options import Option
 from meshd.base.units import parse_mebibytes
 from meshd.client.options.completion import complete_node
 from meshd.client.options.place import EVERYWHERE, Heading, Speed
@@ -16,7 +15,7 @@ from protocols.errors import InputError
 
 Over = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--region",
         help="City, LAT,LON point, named region or GeoJSON file over which to keep the model "
         "loaded. Can be repeated. "
@@ -25,7 +24,7 @@ Over = Annotated[
 ]
 On = Annotated[
     list[str] | None,
-    typer.Option(
+    Option(
         "--on",
         help="Load the model only on this node, or on those that match a pattern with *. Can be "
         "repeated or comma-separated. Without --region, the nodes are in order of preference.",
@@ -34,11 +33,11 @@ On = Annotated[
 ]
 Labels = Annotated[
     list[str] | None,
-    typer.Option("--label", help="Use only nodes that have this label. Can be repeated."),
+    Option("--label", help="Use only nodes that have this label. Can be repeated."),
 ]
 Accelerator = Annotated[
     str,
-    typer.Option(
+    Option(
         "--accelerator",
         help="Use only nodes that have this accelerator, such as cuda or cpu, and run the model on "
         "it. Default: the best accelerator of each node.",
@@ -46,14 +45,14 @@ Accelerator = Annotated[
 ]
 Spread = Annotated[
     Literal["planes", "operators"] | None,
-    typer.Option(
+    Option(
         "--spread", help="Spread the replicas of each place over orbital planes or over operators."
     ),
 ]
-Sunlit = Annotated[bool, typer.Option("--sunlit", help="Use only nodes that are in sunlight.")]
+Sunlit = Annotated[bool, Option("--sunlit", help="Use only nodes that are in sunlight.")]
 OnlyInRegion = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--only-in-region",
         help="Use only nodes that are over a --region, even if requests then have to wait. "
         "Default: the nearest node serves while no satellite is overhead.",
@@ -61,7 +60,7 @@ OnlyInRegion = Annotated[
 ]
 Radius = Annotated[
     float | None,
-    typer.Option(
+    Option(
         "--radius-km",
         help="Use only satellites within this distance of the place, in km. A smaller radius "
         "gives shorter round trips and more handovers. Default: any "
@@ -70,11 +69,11 @@ Radius = Annotated[
 ]
 Replicas = Annotated[
     int,
-    typer.Option("--replicas", min=1, max=16, help="Minimum number of replicas for each place."),
+    Option("--replicas", min=1, max=16, help="Minimum number of replicas for each place."),
 ]
 ReplicasMax = Annotated[
     int,
-    typer.Option(
+    Option(
         "--replicas-max",
         min=1,
         max=16,
@@ -83,7 +82,7 @@ ReplicasMax = Annotated[
 ]
 Quota = Annotated[
     float,
-    typer.Option(
+    Option(
         "--quota",
         min=0,
         help="Rate limit for each client daemon at each replica, in requests per second; 0 means "
@@ -92,7 +91,7 @@ Quota = Annotated[
 ]
 Stages = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--split",
         min=1,
         help="Number of pipeline stages to split a language model into. Default: enough to keep "
@@ -101,7 +100,7 @@ Stages = Annotated[
 ]
 Bits = Annotated[
     Literal["4", "8", "32"] | None,
-    typer.Option(
+    Option(
         "--bits",
         help="Bits per weight of a language model: 4 or 8 to quantise it, 32 for full precision. "
         "Default: 8.",
@@ -109,7 +108,7 @@ Bits = Annotated[
 ]
 Context = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--context",
         min=2,
         help="Context length of a language model (prompt plus response), in tokens. Default: "
@@ -118,7 +117,7 @@ Context = Annotated[
 ]
 Memory = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--memory",
         metavar="SIZE",
         help="Memory limit of each replica, such as 2G, or a number of MiB. Default: estimated "

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-import typer
+from meshd.base.options import Option
 
 EVERYWHERE = "everywhere"
 """Value of `--region` that confines work to no place."""
@@ -15,16 +15,14 @@ PLACE_HELP = (
 
 Radius = Annotated[
     float,
-    typer.Option(
+    Option(
         "--radius-km", help="Distance from the point or the outline that counts as inside, in km."
     ),
 ]
 Speed = Annotated[
-    float, typer.Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
+    float, Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
 ]
 Heading = Annotated[
     float,
-    typer.Option(
-        "--heading-deg", help="Heading of a moving place, in degrees clockwise from north."
-    ),
+    Option("--heading-deg", help="Heading of a moving place, in degrees clockwise from north."),
 ]

@@ -4,8 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
-import typer
-
+from meshd.base.options import Option
 from meshd.base.units import parse_seconds
 from meshd.client.options.place import EVERYWHERE, PLACE_HELP, Heading, Radius, Speed
 from meshd.client.options.program import (
@@ -36,11 +35,11 @@ RADIUS_KM = 1_000.0
 
 Place = Annotated[
     str | None,
-    typer.Option("--region", help=f"{PLACE_HELP} Default: everywhere, which allows any node."),
+    Option("--region", help=f"{PLACE_HELP} Default: everywhere, which allows any node."),
 ]
 Guardians = Annotated[
     int | None,
-    typer.Option(
+    Option(
         "--guardians",
         help="Number of nodes that replicate the state. With 3, 5 or 7, the service outlives this "
         "daemon, and any daemon can ask, show and stop it. Default: 3 where three nodes stay in "
@@ -49,18 +48,18 @@ Guardians = Annotated[
 ]
 Kind = Annotated[
     str,
-    typer.Option(
+    Option(
         "--kind",
         help="Kind of program: command (a native program) or wasm (the WebAssembly module "
         "given with --model).",
     ),
 ]
 Module = Annotated[
-    Path | None, typer.Option("--model", help="WebAssembly module to run with --kind wasm.")
+    Path | None, Option("--model", help="WebAssembly module to run with --kind wasm.")
 ]
 Interval = Annotated[
     str,
-    typer.Option(
+    Option(
         "--interval",
         help="Interval between two runs (turns) of the program, such as 500ms or 1m. With "
         "`never`, it runs once at the start, and then only for requests.",
@@ -68,15 +67,15 @@ Interval = Annotated[
 ]
 Estimate = Annotated[
     float,
-    typer.Option("--estimate-s", help="Expected duration of one run of the program, in seconds."),
+    Option("--estimate-s", help="Expected duration of one run of the program, in seconds."),
 ]
 TurnTimeout = Annotated[
     str,
-    typer.Option("--turn-timeout", help="Time after which a turn is killed, such as 10s."),
+    Option("--turn-timeout", help="Time after which a turn is killed, such as 10s."),
 ]
 State = Annotated[
     Path | None,
-    typer.Option(
+    Option(
         "--state",
         metavar="FILE",
         help="File with the first state, as `meshd service state` saves it, or - for stdin. Its "
@@ -85,7 +84,7 @@ State = Annotated[
 ]
 Packages = Annotated[
     Texts,
-    typer.Option(
+    Option(
         "--with",
         help="Python requirement, or the path of a wheel, for a command that starts with `python`. "
         "Can be repeated.",

@@ -4,8 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
-import typer
-
+from meshd.base.options import Option
 from meshd.client.options.completion import complete_node
 from meshd.client.options.program import (
     OPTION_OF_KEY,
@@ -24,34 +23,34 @@ STANDING_OPTION_OF_KEY = OPTION_OF_KEY | {
 
 Pattern = Annotated[
     str | None,
-    typer.Option(
+    Option(
         "--published", metavar="PATTERN", help="Names of the files to run on, such as 'images/*'."
     ),
 ]
 Nodes = Annotated[
     Texts,
-    typer.Option(
+    Option(
         "--on",
         help="Node that runs the job, or a pattern of names such as 'sat-*'. Can be repeated.",
         autocompletion=complete_node,
     ),
 ]
 Existing = Annotated[
-    bool, typer.Option("--existing", help="Include the files that are already published.")
+    bool, Option("--existing", help="Include the files that are already published.")
 ]
 RemoveFiles = Annotated[
     bool,
-    typer.Option(
+    Option(
         "--remove-files",
         help="Remove each file from its node once it has a result, and no other job needs it.",
     ),
 ]
 Model = Annotated[
     Path | None,
-    typer.Option("--model", help="ONNX model (.onnx) or WebAssembly module to run on each file."),
+    Option("--model", help="ONNX model (.onnx) or WebAssembly module to run on each file."),
 ]
 TimeLimit = Annotated[
-    str, typer.Option("--time-limit", help="Time limit for one run, such as 90s or 5m.")
+    str, Option("--time-limit", help="Time limit for one run, such as 90s or 5m.")
 ]
 
 

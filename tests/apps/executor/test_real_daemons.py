@@ -210,7 +210,7 @@ def test_worker_is_renewed_before_its_time_limit_and_leaves_a_receipt(
 
 SCRIPT = """
 import os, sys, time
-sys.modules.update(dict.fromkeys(["trio", "numpy", "psutil", "starlette", "rich", "typer"]))
+sys.modules.update(dict.fromkeys(["trio", "numpy", "psutil", "starlette", "rich", "click"]))
 from meshd.client import Mesh
 
 MODEL = None

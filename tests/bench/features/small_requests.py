@@ -10,7 +10,7 @@ COMMANDS = (
 )
 """Commands that have little to do, so that their start is most of their cost."""
 
-COMPLETE = "_MESHD_COMPLETE=complete_bash COMP_WORDS='meshd {}' COMP_CWORD={} meshd"
+COMPLETE = "_MESHD_COMPLETE=bash_complete COMP_WORDS='meshd {}' COMP_CWORD={} meshd"
 """The command that bash runs for the Tab key."""
 
 BODY = b"x" * 100

@@ -48,7 +48,7 @@ Its last argument is a port that is open on the node's loopback interface.
 
 CLIENT = """import importlib.util, helper
 from meshd.client import Job, Mesh
-assert not any(map(importlib.util.find_spec, ["trio", "numpy", "typer"]))
+assert not any(map(importlib.util.find_spec, ["trio", "numpy", "click"]))
 def version(_):
     import greeter
     return greeter.VERSION

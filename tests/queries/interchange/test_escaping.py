@@ -8,9 +8,9 @@ from pathlib import Path
 import networkx as nx
 import numpy as np
 import pytest
+from click.testing import CliRunner
 from hypothesis import example, given
 from hypothesis import strategies as st
-from typer.testing import CliRunner
 
 from meshd.base.escaping import csv_lines, for_header, for_sheet
 from meshd.orbits.contacts import plan_from_contacts

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.base.intake.functions import UserFunction, functions_in
 from meshd.orbits.sky import WALKER_EPOCH

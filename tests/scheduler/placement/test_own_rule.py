@@ -5,7 +5,7 @@ import pickle
 
 import networkx as nx
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from meshd.orbits.contacts.link_policy import policy_for
 from meshd.orbits.sky import WALKER_EPOCH, sky_from_preset

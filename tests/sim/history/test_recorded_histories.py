@@ -1,8 +1,8 @@
 """Tests of the histories that the simulator records, and of `meshsim history`."""
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
-from typer.testing import CliRunner
 
 from sim.cli import app
 from sim.drivers.heap.history_clients import HistoryClients

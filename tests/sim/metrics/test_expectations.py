@@ -5,7 +5,7 @@ from math import inf
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from sim.cli import app
 from sim.outcomes.result import expectation_text, result_rows

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from typer.testing import CliRunner, Result
+from click.testing import CliRunner, Result
 
 from sim.cli import app
 from sim.cli.sweep import prepare_sweep

@@ -10,8 +10,8 @@ from collections import defaultdict
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 from sgp4.api import Satrec, jday
-from typer.testing import CliRunner
 
 import protocols
 from meshd.orbits.sky import find_city

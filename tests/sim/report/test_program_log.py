@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
-from typer.testing import CliRunner
 
 from meshd.orbits.contacts.plan import plan_from_contacts
 from protocols.types import SECOND

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from protocols.errors import InputError
 from protocols.types import SECOND

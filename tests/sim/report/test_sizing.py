@@ -10,8 +10,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
-from typer.testing import CliRunner
 
 from sim.cli import app
 from sim.experiment import open_scenario, prepare

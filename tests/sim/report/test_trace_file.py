@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from typer.testing import CliRunner
+from click.testing import CliRunner
 
 from protocols.errors import InputError
 from sim.cli import app

@@ -1,0 +1,96 @@
+"""Derives a Click command from the signature of its function.
+
+Each parameter is annotated with its type and an `Option` or `Argument`, except that one of type
+`click.Context` receives the context. The type may be optional, or a list if it can be repeated.
+"""
+
+from collections.abc import Callable
+from inspect import Parameter, signature
+from pathlib import Path
+from types import NoneType
+from typing import Any, Literal, Union, get_args, get_origin
+
+import click
+
+from meshd.base.options import Argument, Option
+
+
+def command_of[Command: click.Command](
+    cls: type[Command], name: str, function: Callable[..., None], **settings: Any
+) -> Command:
+    """Return the command that calls a function.
+
+    Args:
+        settings: Further arguments of `cls`, such as `help`.
+    """
+    declared = signature(function, eval_str=True).parameters.values()
+    contexts = [each.name for each in declared if each.annotation is click.Context]
+    parameters = {each.name: _parameter(each) for each in declared if each.name not in contexts}
+
+    def call(**parsed: Any) -> None:
+        values = {key: value_of(parameters[key], value) for key, value in parsed.items()}
+        function(**values, **dict.fromkeys(contexts, click.get_current_context()))
+
+    return cls(name, callback=call, params=list(parameters.values()), **settings)
+
+
+def value_of(parameter: click.Parameter, parsed: Any) -> Any:
+    """Convert a value of `Context.params` to the type that the command's function declares.
+
+    The context keeps a path as it was typed, since a `Path` cannot tell `./-` from `-`, nor
+    `name/` from `name`. A list without items becomes None.
+    """
+
+    def convert(item: Any) -> Any:
+        return Path(item) if isinstance(parameter.type, click.Path) else item
+
+    if parameter.multiple or parameter.nargs == -1:
+        return [convert(item) for item in parsed] or None
+    return None if parsed is None else convert(parsed)
+
+
+def _parameter(declared: Parameter) -> click.Parameter:
+    """Return Click's option or argument for a parameter of a function."""
+    kind, info = get_args(declared.annotation)
+    if get_origin(kind) is Union:
+        (kind,) = (each for each in get_args(kind) if each is not NoneType)
+    is_list = get_origin(kind) is list
+    if is_list:
+        (kind,) = get_args(kind)
+    settings: dict[str, Any] = {
+        "type": _type(kind, info),
+        "metavar": info.metavar,
+        "help": info.help,
+        "required": declared.default is Parameter.empty,
+    }
+    if not settings["required"]:
+        settings["default"] = (declared.default or ()) if is_list else declared.default
+    if complete := info.autocompletion:
+        settings["shell_complete"] = lambda context, _, typed: [
+            word for word in complete(context) if word.startswith(typed)
+        ]
+    if not isinstance(info, Option):
+        return click.Argument([declared.name], nargs=-1 if is_list else 1, **settings)
+    return click.Option(
+        [declared.name, *(info.names or ["--" + declared.name.replace("_", "-")])],
+        is_flag=kind is bool or None,  # With False, Click would make the value optional.
+        multiple=is_list,
+        show_default=declared.default != "" and "Default:" not in info.help,
+        show_envvar=True,
+        **settings,
+        **info.extra,
+    )
+
+
+def _type(kind: Any, info: Argument) -> Any:
+    """Return what Click takes as the `type` of a single value."""
+    if info.parser:
+        return info.parser
+    if get_origin(kind) is Literal:
+        return click.Choice(get_args(kind))
+    if get_origin(kind) is tuple:
+        return get_args(kind)
+    if info.min is not None or info.max is not None:
+        bounded: Any = click.IntRange if kind is int else click.FloatRange
+        return bounded(info.min, info.max)
+    return click.Path() if kind is Path else kind
