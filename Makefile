@@ -138,15 +138,15 @@ PIN := UV_PYTHON_DOWNLOADS=never UV_SYSTEM_CERTS=1 $(BIN)/uv pip compile --quiet
 RUNTIMES := flatbuffers ml-dtypes onnx onnxruntime wasmtime
 # A node also does without these: plots, simulations, and the parts of libp2p that meshd disables.
 NOT_ON_NODES := contourpy cycler fonttools kiwisolver matplotlib networkx pillow pyparsing \
-  python-dateutil time-machine markdown-it-py mdurl pygments aioquic charset-normalizer grpcio \
-  httpcore httpx ifaddr mypy-protobuf pylsqpack requests \
+  python-dateutil tzdata time-machine markdown-it-py mdurl pygments aioquic charset-normalizer \
+  grpcio httpcore httpx ifaddr mypy-protobuf pylsqpack requests \
   types-protobuf types-requests urllib3 zeroconf
-# libp2p requires these, and they have no wheels. install.lock names them with a marker that never
+# libp2p requires these, and they lack wheels. install.lock names them with a marker that never
 # holds, so that `uv tool install --overrides install.lock` leaves them out.
-OVERRIDDEN := coincurve miniupnpc
+OVERRIDDEN := coincurve lru-dict miniupnpc
 
-lock: $(READY) ## Pin the dependencies of pyproject.toml again: for developers, users and satellites
-	$(PIN) pyproject.toml --extra dev -o requirements.lock
+lock: $(READY) ## Pin the dependencies of pyproject.toml for developers, users and satellites (ARGS=--upgrade takes the latest)
+	$(PIN) pyproject.toml --extra dev -o requirements.lock $(ARGS)
 	$(PIN) pyproject.toml --constraints requirements.lock -o install.lock
 	$(PIN) pyproject.toml --constraints install.lock -o node.lock \
 	  $(addprefix --no-emit-package=,$(RUNTIMES) $(NOT_ON_NODES))

@@ -29,7 +29,7 @@ SMOKE_TESTS = {
     "tests/apps/serving/test_model_endings.py": "anyio libp2p multiaddr",
     "tests/apps/serving/test_model_folders.py": "huggingface-hub ml-dtypes safetensors",
     "tests/apps/serving/test_tools_and_schemas.py": "llguidance",
-    "tests/cli/test_cli_maintenance.py": "h11 psutil click tomlkit",
+    "tests/cli/test_cli_maintenance.py": "click h11 psutil tomlkit",
     "tests/cli/test_cli_watch.py::test_the_tcp_port_for_metrics_serves_nothing_else": (
         "hypercorn prometheus-client"
     ),
@@ -79,17 +79,32 @@ def lower_bounds() -> dict[str, Version | None]:
     return bounds
 
 
-def install(environment: Path) -> None:
-    """Create an environment with exactly the lower bounds. uv explains any conflict among them."""
-    # With `--resolution lowest-direct`, the latest pyOpenSSL would bring the latest cryptography.
-    oldest = [f"{name}=={bound}" for name, bound in lower_bounds().items()]
+def try_versions(constraints: list[str], tests: list[str]) -> int:
+    """Run tests in a new environment, and return pytest's exit code.
+
+    Args:
+        constraints: Requirements such as "trio==0.32.0". Otherwise uv takes the latest versions.
+        tests: The tests to run, or none for the smoke tests and the reproductions.
+    """
+    with tempfile.TemporaryDirectory(prefix="meshd-bounds-") as folder:
+        _install(Path(folder), constraints)
+        tests = tests or [*SMOKE_TESTS, *REPRODUCTIONS]
+        command = [f"{folder}/bin/python", "-m", "pytest", "-rfEs", *tests]
+        return subprocess.run(command, cwd=ROOT, check=False).returncode
+
+
+def _install(environment: Path, constraints: list[str]) -> None:
+    """Create an environment with meshd and the tools. uv explains any conflict among them."""
     lock = (ROOT / "requirements.lock").read_text(encoding="utf-8")
     locked = dict(re.findall(r"^([\w-]+)==(\S+)", lock, re.MULTILINE))
     tools = [f"{name}=={locked[name]}" for name in TOOLS]
     project = f".[{','.join(EXTRAS)}]"
-    python = ("--python", str(environment / "bin/python"))
     _uv("venv", "--python", sys.executable, str(environment))
-    _uv("pip", "install", *python, "--editable", project, *oldest, *tools)
+    # An override in pyproject.toml would replace a plain requirement, but not a constraint.
+    file = environment / "constraints.txt"
+    file.write_text("\n".join([*constraints, *tools]), encoding="utf-8")
+    options = ("--python", str(environment / "bin/python"), "--constraints", str(file))
+    _uv("pip", "install", *options, "--editable", project, *TOOLS)
 
 
 def _uv(*arguments: str) -> None:
@@ -97,13 +112,7 @@ def _uv(*arguments: str) -> None:
     subprocess.check_call([find_uv_bin(), *arguments], cwd=ROOT, env=variables)
 
 
-def main(tests: list[str]) -> int:
-    with tempfile.TemporaryDirectory(prefix="meshd-oldest-") as folder:
-        install(Path(folder))
-        tests = tests or [*SMOKE_TESTS, *REPRODUCTIONS]
-        command = [f"{folder}/bin/python", "-m", "pytest", "-rfEs", *tests]
-        return subprocess.run(command, cwd=ROOT, check=False).returncode
-
-
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    # With `--resolution lowest-direct`, the latest pyOpenSSL would bring the latest cryptography.
+    oldest = [f"{name}=={bound}" for name, bound in lower_bounds().items()]
+    sys.exit(try_versions(oldest, sys.argv[1:]))

@@ -251,8 +251,20 @@ def test_the_users_lock_overrides_what_the_project_overrides() -> None:
     """uv reads `tool.uv` only in a checkout, so tools, wheels and Git URLs rely on the lock."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["uv"]
     lines = (ROOT / "install.lock").read_text().splitlines()
-    locked = {Requirement(line.removesuffix("\\")) for line in lines if line[0] != " "}
-    assert set(map(Requirement, settings["override-dependencies"])) - locked == set()
+    requirements = [Requirement(line.removesuffix("\\")) for line in lines if line[0] != " "]
+    locked = {each.name: each for each in requirements}
+    for override in map(Requirement, settings["override-dependencies"]):
+        pin = locked[override.name]
+        assert pin.marker == override.marker
+        assert override.marker or next(iter(pin.specifier)).version in override.specifier
+
+
+def test_an_override_of_our_own_dependency_keeps_its_range() -> None:
+    """uv applies an override to every requirement, also to those of meshd."""
+    document = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    ours = {each.name: each for each in map(Requirement, document["project"]["dependencies"])}
+    overrides = map(Requirement, document["tool"]["uv"]["override-dependencies"])
+    assert [each for each in overrides if ours.get(each.name, each) != each] == []
 
 
 def test_the_parts_pin_what_the_complete_lock_pins() -> None:

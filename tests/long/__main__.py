@@ -1,4 +1,4 @@
-"""Run what CI leaves out: extended tests, the oldest dependencies, experiments and more seeds.
+"""Run what CI leaves out: extended tests, other versions of libraries, experiments and more seeds.
 
 A step that has passed is skipped until the product's code or its dependencies change, so the same
 command resumes a run after Ctrl-C or after a test was corrected.
@@ -50,8 +50,11 @@ PYTEST = (sys.executable, "-m", "pytest", "-rfEs", "--durations", "5")
 
 def all_steps(renews: bool) -> list[Step]:
     """Return every step, with those that need the processors for themselves last."""
-    lower_bounds = Step("lower-bounds", (sys.executable, "-m", "tests.install.lower_bounds"))
-    steps = [*_extended_tests(), lower_bounds, *_random_scenarios(), *_experiments(renews)]
+    bounds = [
+        Step(f"{end}-bounds", (sys.executable, "-m", f"tests.install.{end}_bounds"))
+        for end in ("lower", "upper")
+    ]
+    steps = [*_extended_tests(), *bounds, *_random_scenarios(), *_experiments(renews)]
     for name in SWEPT_SCENARIOS:
         steps.append(Step(f"instants-{name}", (sys.executable, "-m", "tests.instants", name)))
     steps.append(Step("lasting-faults", (sys.executable, "-m", "tests.instants.lasting")))
