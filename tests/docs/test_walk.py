@@ -14,6 +14,7 @@ PAGES = sorted({block.page for block in BLOCKS if block.steps and not block.not_
 IN_CI = (
     "README.md",
     "docs/guide/conjunctions.md",
+    "docs/guide/libp2p.md",
     "docs/reference/bookings.md",
     "docs/reference/constellations.md",
     "docs/reference/histories.md",
