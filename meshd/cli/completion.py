@@ -1,5 +1,6 @@
-"""The `meshd completion` command, which prints the script of tab completion for a shell."""
+"""Tab completion: the command that prints a shell's script, and the reader of its requests."""
 
+import os
 from typing import Annotated, Literal
 
 import click
@@ -24,6 +25,19 @@ def completion(shell: Shell) -> None:
     Example: meshd completion fish | source
     """
     for program in ("meshd", "meshsim"):
-        variable = f"_{program.upper()}_COMPLETE"
-        script = get_completion_class(shell)(click.Group(), {}, program, variable)
-        print_bytes(f"{script.source()}\n".encode())
+        completer = get_completion_class(shell)(click.Group(), {}, program, _variable(program))
+        print_bytes(f"{completer.source()}\n".encode())
+
+
+def words_before_cursor(program: str) -> list[str] | None:
+    """Return the finished arguments of the line that a shell wants completed, if it wants one."""
+    shell, _, action = os.environ.get(_variable(program), "").partition("_")
+    completer = get_completion_class(shell)
+    if completer is None or action != "complete":
+        return None
+    return completer(click.Group(), {}, program, _variable(program)).get_completion_args()[0]
+
+
+def _variable(program: str) -> str:
+    """Return the environment variable in which a shell's script asks a program for completions."""
+    return f"_{program.upper()}_COMPLETE"

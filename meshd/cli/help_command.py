@@ -1,6 +1,6 @@
 """The `meshd help` command, which lists every command with a line of description."""
 
-from typing import Annotated, Any
+from typing import Annotated
 
 import click
 
@@ -23,7 +23,7 @@ def help_(context: click.Context, words: Words = None) -> None:
     if words:
         build_app(*words[:2])([*words, "--help"], prog_name="meshd", standalone_mode=False)
         return
-    program: Any = build_app(only_lists=True)
+    program = build_app(only_lists=True)
     commands = {
         f"{word} {verb}".strip(): command
         for word, group in program.commands.items()

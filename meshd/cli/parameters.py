@@ -11,6 +11,7 @@ from types import NoneType
 from typing import Any, Literal, Union, get_args, get_origin
 
 import click
+from click.shell_completion import CompletionItem
 
 from meshd.base.options import Argument, Option
 
@@ -49,6 +50,22 @@ def value_of(parameter: click.Parameter, parsed: Any) -> Any:
     return None if parsed is None else convert(parsed)
 
 
+class _Positional(click.Argument):
+    """An argument whose help shows whether it is optional, and its default."""
+
+    def make_metavar(self, ctx: click.Context) -> str:
+        metavar = super().make_metavar(ctx)
+        return metavar if self.required or metavar.startswith("[") else f"[{metavar}]"
+
+    def get_error_hint(self, ctx: click.Context | None) -> str:
+        return f"'{self.human_readable_name}'"  # Click's hint would be a list of choices.
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str]:
+        metavar, text = super().get_help_record(ctx)
+        has_default = not self.required and self.default
+        return metavar, f"{text}  [default: {self.default}]" if has_default else text
+
+
 def _parameter(declared: Parameter) -> click.Parameter:
     """Return Click's option or argument for a parameter of a function."""
     kind, info = get_args(declared.annotation)
@@ -69,8 +86,11 @@ def _parameter(declared: Parameter) -> click.Parameter:
         settings["shell_complete"] = lambda context, _, typed: [
             word for word in complete(context) if word.startswith(typed)
         ]
+    elif kind is str or get_origin(kind) is tuple:
+        # Many texts may name a file, such as a scenario, a catalogue or a program to run.
+        settings["shell_complete"] = lambda _, __, typed: [CompletionItem(typed, type="file")]
     if not isinstance(info, Option):
-        return click.Argument([declared.name], nargs=-1 if is_list else 1, **settings)
+        return _Positional([declared.name], nargs=-1 if is_list else 1, **settings)
     return click.Option(
         [declared.name, *(info.names or ["--" + declared.name.replace("_", "-")])],
         is_flag=kind is bool or None,  # With False, Click would make the value optional.

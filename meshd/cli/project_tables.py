@@ -1,11 +1,12 @@
 """Lets the commands `run` and `update` read their work from a table of pyproject.toml."""
 
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import click
 
 from meshd.base.options import Option
+from meshd.cli.parameters import value_of
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.file import ProjectFile, has_table
 from meshd.client.project.keys import WorkKind
@@ -28,21 +29,16 @@ def describe[Group](
     if project is None and (typed.program or not has_table(Path(), kind, typed.name)):
         return typed
     file = ProjectFile.from_folder(project or Path())
-    given = {each.name: _value(context, each) for each in given_options(context)}
+    given = {
+        each.name: value_of(each, context.params[each.name]) for each in given_options(context)
+    }
     return DescribedWork.from_table(file, kind, typed.name, given, typed.program)
 
 
-def given_options(context: click.Context) -> list[Any]:
+def given_options(context: click.Context) -> list[click.Parameter]:
     """Return the parameters that are on the command line, even if with their default values."""
-    sources = (
-        (each, context.get_parameter_source(str(each.name))) for each in context.command.params
-    )
-    return [each for each, source in sources if source and source.name == "COMMANDLINE"]
-
-
-def _value(context: click.Context, option: Any) -> Any:
-    """Return an option's value in the type that its command gets."""
-    value = context.params[option.name]
-    if option.multiple:
-        return list(value)
-    return Path(value) if option.type.name == "path" else value
+    return [
+        each
+        for each in context.command.params
+        if context.get_parameter_source(each.name) is click.ParameterSource.COMMANDLINE
+    ]

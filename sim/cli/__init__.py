@@ -47,7 +47,7 @@ _WITHOUT_KERNELS = ("compare", "trace", "figure", "ls", "metrics", "rain")
 class _Simulating(MeshCommand):
     """A command that calls Numba kernels, and compiles them either ahead or on demand."""
 
-    def invoke(self, ctx: Any) -> Any:
+    def invoke(self, ctx: click.Context) -> Any:
         from meshd.host.adapters.compiler import compile_kernels, compile_on_demand
         from sim.cli.output import print_notice
 
@@ -63,7 +63,7 @@ class _Sections(SectionedGroup):
     sections = SECTIONS
     described = None
 
-    def invoke(self, ctx: Any) -> Any:
+    def invoke(self, ctx: click.Context) -> Any:
         with _reporting_errors():
             return super().invoke(ctx)
 
@@ -92,7 +92,7 @@ PROGRAM = Program(
 
 @cache
 def __getattr__(name: str) -> click.Group:
-    """Build the complete application on first access to `sim.cli.app`."""
+    """Build the group of all commands on first access to `sim.cli.app`."""
     if name != "app":
         raise AttributeError(name)
     return PROGRAM.build()

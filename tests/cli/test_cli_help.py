@@ -18,13 +18,28 @@ from tests.docs.reference_cli import visible_commands
 pytestmark = pytest.mark.long
 
 SCRIPTS = {
-    "bash": """eval "$(meshd completion bash)"; COMP_WORDS=($LINE)
+    "bash": """eval "$LOAD"; compopt() { echo FILES; }; COMP_WORDS=($LINE)
         COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _meshd_completion meshd; echo "${COMPREPLY[@]}" """,
-    "zsh": """compdef() :; _arguments() { echo $1 | cut -d'"' -f2 }; eval "$(meshd completion zsh)"
-        words=(${=LINE}); CURRENT=$#words; _meshd_completion""",
-    "fish": 'meshd completion fish | source; complete -C "$LINE"',
+    "zsh": """compdef() :; compadd() { echo $completions }; _path_files() { echo FILES }
+        eval "$LOAD"; words=(${=LINE}); CURRENT=$#words; _meshd_completion; true""",
+    "fish": 'function __fish_complete_path; echo ./FILES; end; eval "$LOAD"; complete -C "$LINE"',
 }
-"""Scripts, by shell, that load meshd's completion and print the completions of $LINE."""
+"""Scripts, by shell, that run $LOAD and print the completions of $LINE, or FILES for file names."""
+
+
+def completed(shell: str, line: str, folder: Path, **variables: str) -> str:
+    """Return what a real shell offers for a line, once it has loaded meshd's completion."""
+    if shutil.which(shell) is None:
+        pytest.skip(f"{shell} is not installed")
+    load = f'eval "$(meshd completion {shell})"'
+    environment = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "HOME": str(folder),
+        "LOAD": "meshd completion fish | source" if shell == "fish" else load,
+        "LINE": line,
+    }
+    command = [shell, "-c", SCRIPTS[shell]]
+    return subprocess.check_output(command, env=environment | variables, text=True).strip()
 
 
 def offered(*words: str) -> list[str]:
@@ -63,15 +78,19 @@ def test_the_version_is_a_flag_too() -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize("shell", SCRIPTS)
 def test_a_shell_completes_the_name_of_a_node(shell: str, mesh: Homes, tmp_path: Path) -> None:
-    if shutil.which(shell) is None:
-        pytest.skip(f"{shell} is not installed")
-    environment = {
-        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
-        "HOME": str(tmp_path),
-        "MESHD_HOME": str(mesh["alice"]),
-        "LINE": "meshd ping car",
-    }
-    assert subprocess.check_output([shell, "-c", SCRIPTS[shell]], env=environment) == b"carol\n"
+    assert completed(shell, "meshd ping car", tmp_path, MESHD_HOME=str(mesh["alice"])) == "carol"
+
+
+@pytest.mark.parametrize("shell", SCRIPTS)
+def test_a_shell_offers_files_for_a_text(shell: str, tmp_path: Path) -> None:
+    assert completed(shell, "meshd links --catalog ./", tmp_path).endswith("FILES")
+
+
+@pytest.mark.parametrize("shell", SCRIPTS)
+def test_a_script_saved_from_an_earlier_release_gets_no_output(shell: str) -> None:
+    """Such a script names the action first, and zsh's would evaluate whatever is printed."""
+    run = meshd(_MESHD_COMPLETE=f"complete_{shell}", COMP_WORDS="meshd version", COMP_CWORD="2")
+    assert (run.code, run.out, run.err) == (1, "", "")
 
 
 def test_names_of_a_daemon_are_offered_as_plain_words(tmp_path: Path) -> None:
