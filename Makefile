@@ -25,7 +25,7 @@ WATCHDOG := -o faulthandler_timeout=900 -o faulthandler_exit_on_timeout=true
 INSTALLER := PYTHON="$(PYTHON)" sh meshd/install.sh
 JS := tests/interop/node_modules/.package-lock.json
 MERMAID := build/mermaid/mermaid.min.js
-MERMAID_VERSION := 11.17.2
+MERMAID_VERSION := 13.0.0
 
 .PHONY: help setup install uninstall run test test-long test-changed test-extended test-macos check check-style check-types bench sim lock clean swarm lasting mutants soak long interop docs page pictures
 
