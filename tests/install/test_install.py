@@ -141,7 +141,7 @@ def test_make_installs_each_lock_once_in_either_order(
     assert [word for word in printed.split() if word.endswith(".lock")] == locks
 
 
-CLIENT_PACKAGES = ("anyio", "cloudpickle", "msgspec", "packaging", "psutil", "uv")
+CLIENT_PACKAGES = ("anyio", "cloudpickle", "msgspec", "packaging", "psutil", "tomlkit", "uv")
 """The dependencies that the manual installs for the client alone."""
 
 
