@@ -80,6 +80,13 @@ def check_own_nodes(context: RequestContext, nodes: Iterable[NodeId], advice: st
         raise MeshError("no-candidates", f"another operator owns {names}; {advice}")
 
 
+def name_in_placement(context: RequestContext, key: NodeId) -> str:
+    """Return the name of the trusted operator or of the node that has some id."""
+    policy = context.node.trust.policy
+    names = (each.name for each in policy.operators if policy.is_same_operator(each.id, key))
+    return next(filter(None, names), "") or context.names.name_of(key)
+
+
 def trusted_operator(name: str, policy: TrustPolicy) -> NodeId:
     """Return the id of the trusted operator with this name, or with this key in base58.
 

@@ -6,6 +6,7 @@ at its home.
 
 import re
 from contextlib import suppress
+from functools import partial
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from meshd.core.service_calls import CallService, ServiceCalled, ServiceReported
 from meshd.node.requests import services
 from meshd.node.requests.context import CallContext, EventClock, RequestContext
 from meshd.node.requests.job_admission import check_candidates, decode_spec
+from meshd.node.requests.job_operator import name_in_placement
 from meshd.node.requests.job_ownership import check_own
 from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitUntil
 from meshd.node.requests.service_exchange import ServiceExchange
@@ -311,7 +313,7 @@ def _preview(
     context: RequestContext, present: ServiceReported, spec: JobSpec, every_s: float, project: str
 ) -> ServiceReported:
     """Add to the report of a service's program what an update would change, or would wait for."""
-    changes = describe_changes(decode_spec(present.spec), spec, context.names.name_of)
+    changes = describe_changes(decode_spec(present.spec), spec, partial(name_in_placement, context))
     if round(every_s * SECOND) != present.status.every_ns:
         before = _interval_text(present.status.every_ns / SECOND)
         changes.append(f"interval changed from {before} to {_interval_text(every_s)}")

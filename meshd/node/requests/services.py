@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 
@@ -17,6 +18,7 @@ from meshd.node.requests.job_admission import (
     decode_spec,
     retirement_warnings,
 )
+from meshd.node.requests.job_operator import name_in_placement
 from meshd.node.requests.job_ownership import check_own
 from meshd.node.requests.procedure import BEFORE_CHANGE, Procedure, WaitUntil
 from meshd.node.requests.service_search import (
@@ -90,7 +92,7 @@ def start(context: RequestContext, request: StartService) -> Procedure[RequestRe
     else:
         warnings += retirement_warnings(context, "the service ends with it", None)
     if request.is_dry_run:
-        changes = describe_changes(None, spec, context.names.name_of)
+        changes = describe_changes(None, spec, partial(name_in_placement, context))
         return ChangesPlanned(tuple(changes), room, warnings=tuple(warnings))
     return (yield from _begin(context, wanted, warnings))
 
