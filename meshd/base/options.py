@@ -20,9 +20,22 @@ class Argument:
 class Option(Argument):
     """An option. Without `names`, it is named after its parameter."""
 
-    def __init__(self, *names: str, **fields: Any) -> None:
+    def __init__(
+        self,
+        *names: str,
+        sets: str = "",
+        read: Callable[[Any], Any] = lambda value: value,
+        affects: tuple[str, ...] = (),
+        **fields: Any,
+    ) -> None:
         own = {key: fields.pop(key) for key in Argument.__dataclass_fields__ if key in fields}
         super().__init__(**own)
         self.names = names
+        self.sets = sets
+        """The dotted key of a job that gets the option's value, or "" if there is none."""
+        self.read = read
+        """Converts the option's value to that of its key, or raises an `InputError`."""
+        self.affects = affects
+        """Further keys that follow from the option, and so go by its name in errors."""
         self.extra = fields
         """Further arguments for the parser's library, such as `envvar`."""

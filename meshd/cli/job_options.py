@@ -7,19 +7,28 @@ from inspect import Signature, signature
 from typing import Annotated, Any
 
 from meshd.base.options import Option
+from meshd.base.units import parse_seconds
 from meshd.cli.job import (
     JobId,
     Reuse,
 )
 from meshd.client.options.groups import assemble, options_of
-from meshd.client.options.program import NodeOptions, checked_keys
+from meshd.client.options.program import NodeOptions
 from protocols.errors import InputError
 from protocols.jobspec import DEFAULT_PRIORITY
+
+
+def _read_title(text: str) -> str:
+    if not text:
+        raise InputError("usage", "--name needs a name; omit it to use the program's name")
+    return text
+
 
 Shards = Annotated[
     int,
     Option(
         "--shards",
+        sets="shards",
         help="Number of parallel copies (shards) to run. {shard} in an argument is replaced "
         "by the index of the copy, counted from 0.",
     ),
@@ -27,7 +36,11 @@ Shards = Annotated[
 Deadline = Annotated[
     str,
     Option(
-        "--deadline", help="Time limit for the job, such as 90s or 5m. --timeout means the same."
+        "--deadline",
+        sets="deadline_s",
+        read=parse_seconds,
+        affects=("limits.wall_s",),
+        help="Time limit for the job, such as 90s or 5m. --timeout means the same.",
     ),
 ]
 Detach = Annotated[
@@ -45,12 +58,17 @@ Stdin = Annotated[
 ]
 KeepGoing = Annotated[
     bool,
-    Option("--keep-going", help="Let the other shards finish after a shard has failed."),
+    Option(
+        "--keep-going",
+        sets="keep_going",
+        help="Let the other shards finish after a shard has failed.",
+    ),
 ]
 Publish = Annotated[
     str | None,
     Option(
         "--publish",
+        sets="publish",
         metavar="PREFIX",
         help="Publish the outputs under this prefix on the nodes that made them, for later jobs.",
     ),
@@ -59,6 +77,7 @@ PublishCopies = Annotated[
     int | None,
     Option(
         "--publish-copies",
+        sets="publish_copies",
         min=1,
         max=2,
         help="Number of nodes that hold each published output. Default: 1.",
@@ -68,6 +87,8 @@ Speculate = Annotated[
     bool,
     Option(
         "--speculate",
+        sets="speculate",
+        read=lambda is_given: is_given or None,
         help="Start a backup copy of a shard that is much slower than the others. The program must "
         "be safe to run twice at once.",
     ),
@@ -76,6 +97,7 @@ Priority = Annotated[
     int,
     Option(
         "--priority",
+        sets="priority",
         min=0,
         max=9,
         help="Priority of the job from 0 to 9. Shards with a higher priority start first.",
@@ -85,6 +107,8 @@ Title = Annotated[
     str | None,
     Option(
         "--name",
+        sets="name",
+        read=_read_title,
         metavar="NAME",
         help="Name of the job in listings, which need not be unique. Default: the program's name.",
     ),
@@ -93,6 +117,8 @@ Region = Annotated[
     str | None,
     Option(
         "--region",
+        sets="placement.region.place",
+        affects=("placement.region",),
         metavar="PLACE",
         help="Run only on nodes that are over this region: a name from meshd region catalog, a "
         "GeoJSON file, or coordinates such as 51.5,-0.1.",
@@ -100,7 +126,11 @@ Region = Annotated[
 ]
 Radius = Annotated[
     float | None,
-    Option("--radius-km", help="Radius of the region, in kilometres. Default: 1000."),
+    Option(
+        "--radius-km",
+        sets="placement.region.radius_km",
+        help="Radius of the region, in kilometres. Default: 1000.",
+    ),
 ]
 
 
@@ -123,21 +153,9 @@ class JobOptions(NodeOptions):
     name: JobId = None
     detach: Detach = False
 
-    def to_keys(self) -> dict[str, Any]:
-        """Return the keys of a job file, or raise "usage" if the options conflict."""
-        if self.title == "":
-            raise InputError("usage", "--name needs a name; omit it to use the program's name")
-        return checked_keys(
-            name=self.title or "",
-            priority=self.priority,
-            shards=self.shards,
-            keep_going=self.keep_going,
-            reuse=self.reuse,
-            speculate=self.speculate or None,
-            publish=self.publish,
-            publish_copies=self.publish_copies,
-            placement=self.to_placement() | _region(self.region, self.radius_km),
-        )
+    def __post_init__(self) -> None:
+        if self.region is None and self.radius_km is not None:
+            raise InputError("usage", "--radius-km needs --region")
 
 
 def with_option_groups(command: Callable[..., None]) -> Callable[..., None]:
@@ -162,11 +180,3 @@ def with_option_groups(command: Callable[..., None]) -> Callable[..., None]:
 
     grouped.__signature__ = Signature(parameters)  # type: ignore[attr-defined]
     return grouped
-
-
-def _region(place: str | None, radius_km: float | None) -> dict[str, Any]:
-    """Return the `region` key of a job file's placement for these options, if there is one."""
-    if place is None and radius_km is not None:
-        raise InputError("usage", "--radius-km needs --region")
-    radius = {} if radius_km is None else {"radius_km": radius_km}
-    return {} if place is None else {"region": {"place": place, **radius}}

@@ -5,6 +5,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any
@@ -30,11 +31,13 @@ from meshd.cli.job_words import followed_log
 from meshd.cli.output import Home, Json, format_count, print_chunks, print_result
 from meshd.client.connection import Client, job_path
 from meshd.client.options.completion import complete_node
+from meshd.client.options.groups import option_of_key
 from meshd.client.options.program import (
     Command,
     ContainerOptions,
     ShardOptions,
     Texts,
+    job_keys,
     naming_options,
     program_keys,
     time_limit_warnings,
@@ -54,6 +57,7 @@ Published = Annotated[
     str | None,
     Option(
         "--published",
+        sets="published",
         metavar="PATTERN",
         help="Run one shard for each published file that matches, with the file as its standard "
         "input. See meshd file ls.",
@@ -63,6 +67,7 @@ Predecessor = Annotated[
     str | None,
     Option(
         "--outputs-of",
+        sets="outputs_of",
         metavar="JOB",
         help="Wait until this job has completed, and run one shard for each file that it has "
         "published. --published narrows them. The deadline starts when the wait ends.",
@@ -70,12 +75,18 @@ Predecessor = Annotated[
 ]
 Gather = Annotated[
     bool,
-    Option("--gather", help="Run one shard that reads all files of --outputs-of, as for a sum."),
+    Option(
+        "--gather",
+        sets="takes",
+        read=lambda gathers: "all" if gathers else "each",
+        help="Run one shard that reads all files of --outputs-of, as for a sum.",
+    ),
 ]
 PublishedOn = Annotated[
     Texts,
     Option(
         "--published-on",
+        sets="published_on",
         metavar="NODE",
         help="Match only the files of this node. Can be repeated. Default: all nodes.",
         autocompletion=complete_node,
@@ -85,10 +96,22 @@ PartialInputs = Annotated[
     bool,
     Option(
         "--partial",
+        sets="partial",
         help="Run on the files that --published matches now, with a warning, even if some are "
         "known to be missing or to repeat others.",
     ),
 ]
+
+
+@dataclass(frozen=True)
+class InputOptions:
+    """The options that give a job published files, or another job's outputs, as its inputs."""
+
+    published: Published = None
+    published_on: PublishedOn = None
+    partial: PartialInputs = False
+    outputs_of: Predecessor = None
+    gather: Gather = False
 
 
 @with_option_groups
@@ -97,11 +120,7 @@ def run(
     *,
     container: ContainerOptions,
     shard: ShardOptions,
-    published: Published = None,
-    published_on: PublishedOn = None,
-    partial: PartialInputs = False,
-    outputs_of: Predecessor = None,
-    gather: Gather = False,
+    inputs: InputOptions,
     job: JobOptions,
     strict: Strict = False,
     strict_timeout: StrictTimeout = None,
@@ -115,37 +134,18 @@ def run(
 
     Example: meshd job run --file slow.py -- python3 slow.py
     """
-    keys = shard.to_keys(job.deadline) | job.to_keys()
-    keys |= program_keys(command, container.image, shard.file) | container.to_keys()
-    keys = _with_published(keys, published, published_on, job.stdin)
-    keys |= {"partial": True} if partial else {}
-    keys = _with_predecessor(keys, outputs_of, stdin=job.stdin, gather=gather)
+    keys = job_keys(container, shard, inputs, job)
+    keys |= program_keys(command, container.image, shard.file)
+    if inputs.gather and inputs.outputs_of is None:
+        raise InputError("usage", "--gather needs --outputs-of")
+    for key, needs in (
+        ("published", "--published needs a pattern"),
+        ("outputs_of", "--outputs-of needs a job"),
+    ):
+        if key in keys and (job.stdin or keys.pop("shards", 1) != 1 or not keys[key]):
+            raise InputError("usage", f"{needs}, and replaces --stdin and --shards")
     submission = Submission.from_options(job.name, strict, strict_timeout)
     run_job(Client(home), keys, submission, job, json=json)
-
-
-def _with_published(
-    keys: dict[str, Any], pattern: str | None, nodes: Texts, stdin: bool
-) -> dict[str, Any]:
-    """Return the keys of a job file with the options that take published files as inputs."""
-    if pattern is not None and (stdin or keys["shards"] != 1 or not pattern):
-        raise InputError("usage", "--published needs a pattern, and replaces --stdin and --shards")
-    kept = {key: value for key, value in keys.items() if not (pattern and key == "shards")}
-    return kept | {"published": pattern or "", "published_on": nodes or []}
-
-
-def _with_predecessor(
-    keys: dict[str, Any], job: str | None, *, stdin: bool, gather: bool
-) -> dict[str, Any]:
-    """Return the keys of a job file with the option that takes another job's outputs as inputs."""
-    if job is None and gather:
-        raise InputError("usage", "--gather needs --outputs-of")
-    if job is None:
-        return keys
-    if stdin or keys.get("shards", 1) != 1 or not job:
-        raise InputError("usage", "--outputs-of needs a job, and replaces --stdin and --shards")
-    kept = {key: value for key, value in keys.items() if key != "shards"}
-    return kept | {"outputs_of": job, "takes": "all" if gather else "each"}
 
 
 def run_job(
@@ -159,7 +159,9 @@ def run_job(
 ) -> None:
     """Submit the job that these keys of a job file describe, and print its output or its id."""
     submit = _submit_stdin if options.stdin else _submit
-    with naming_options(keys):
+    with naming_options(
+        keys, option_of_key(ContainerOptions, ShardOptions, InputOptions, JobOptions)
+    ):
         accepted, live = submit(client, keys, submission, complete)
     follow_job(client, accepted, live=live, detach=options.detach, json=json)
 

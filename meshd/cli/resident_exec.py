@@ -6,14 +6,22 @@ from typing import Annotated
 from meshd.base.options import Option
 from meshd.base.units import parse_mebibytes, parse_seconds
 from meshd.cli.job import Submission, send_job, wait_for_job
-from meshd.cli.job_options import Deadline, Detach
+from meshd.cli.job_options import Deadline, Detach, JobOptions
 from meshd.cli.job_run import follow_job
 from meshd.cli.job_stdin import is_stdin_redirected, spooled_stdin
 from meshd.cli.output import Home, Json
 from meshd.cli.resident import Name
 from meshd.client.connection import Client
 from meshd.client.options.completion import complete_node
-from meshd.client.options.program import Command, Files, OutputSize, naming_options, program_keys
+from meshd.client.options.groups import option_of_key
+from meshd.client.options.program import (
+    Command,
+    Files,
+    OutputSize,
+    ProgramOptions,
+    naming_options,
+    program_keys,
+)
 from meshd.client.resident_exec import build_exec
 from meshd.host.adapters.terminal import working
 from meshd.host.jobfiles.content import Content
@@ -49,7 +57,7 @@ def exec(
         raise InputError("usage", "give a command after a double dash")
     keys = program_keys(command, None, file)
     client = Client(home)
-    with naming_options(keys), ExitStack() as stack:
+    with naming_options(keys, option_of_key(ProgramOptions, JobOptions)), ExitStack() as stack:
         stdin = None
         if is_stdin_redirected():
             client.get("/v1/id")  # Fail before any input is consumed.

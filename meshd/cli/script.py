@@ -15,7 +15,7 @@ from meshd.cli.job_options import JobOptions, with_option_groups
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
 from meshd.client.executor_options import MEMORY_MB, with_python_memory
-from meshd.client.options.program import ShardOptions, Texts
+from meshd.client.options.program import ShardOptions, Texts, job_keys
 from meshd.client.requirements import add_requirements, eligible_nodes
 from meshd.host.adapters.terminal import print_warning
 from meshd.host.dependencies.script_header import ScriptHeader, parse_header
@@ -83,7 +83,7 @@ def run(
     source = _read_script(script)
     header = parse_header(_decoded(source, script), str(script))
     path = _path_in_job(script)
-    keys = shard.to_keys(options.deadline) | options.to_keys()
+    keys = job_keys(shard, options)
     keys["limits"] = with_python_memory(keys["limits"])
     keys["name"] = options.title or script.name[:128]
     keys["command"] = ["python", "-u", f"./{path}", *(arguments or ())]

@@ -16,9 +16,9 @@ from meshd.cli.output import Home, Json, print_outcome
 from meshd.cli.project_tables import ProjectFolder, describe, given_options
 from meshd.cli.services import Address, print_warnings
 from meshd.client.connection import Client
+from meshd.client.options.groups import option_of_key
 from meshd.client.options.program import Command, Texts, with_option_names
 from meshd.client.options.service import (
-    SERVICE_OPTION_OF_KEY,
     ServiceOptions,
     ServiceProgramOptions,
     TurnOptions,
@@ -33,7 +33,7 @@ from protocols.errors import InputError
 
 _SETTING_OF_OPTION = {
     option.removeprefix("--"): key
-    for key, option in SERVICE_OPTION_OF_KEY.items()
+    for key, option in option_of_key(ServiceOptions).items()
     if key in SETTINGS
 }
 """The key of each option whose value an update keeps, by the option's name without dashes."""
@@ -143,7 +143,7 @@ def update(
         else:
             answer = request.amend(name, every_s, replaced, wait_s)
     for warning in answer["warnings"]:
-        print_warning(with_option_names(warning, SERVICE_OPTION_OF_KEY))
+        print_warning(with_option_names(warning, option_of_key(ServiceOptions)))
     if fault := request.guardians_fault(answer):
         print_warning(fault)
     print_outcome(answer, f"{answer['service']} runs its new program", json)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshd.client.connection import Client, served_path
+from meshd.client.options.groups import option_of_key
 from meshd.client.options.model import ModelOptions
 from meshd.client.options.program import naming_options
 from meshd.client.upload import Progress, upload
@@ -19,9 +20,6 @@ from protocols.errors import InputError
 
 if TYPE_CHECKING:
     from meshd.apps.serving.models.package import ModelPackage
-
-_OPTION_OF_KEY = {"placement.operator": "--operator"}
-"""The option that sets each key which a daemon's error about a model may name."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +39,7 @@ def check_model(client: Client, name: str, options: ModelOptions, folder: Path) 
         MeshError: The daemon's reason why it would not serve the model.
     """
     request = {"memory_mb": 1} | options.request_keys(folder, lambda warning: None)
-    with naming_options({}, _OPTION_OF_KEY):
+    with naming_options({}, option_of_key(ModelOptions)):
         client.post("/v1/served/check", **request, name=name, kind="onnx", parts=[])
 
 
@@ -102,7 +100,7 @@ def order_model(
     """
     path = f"{served_path(built.name)}/update" if is_update else "/v1/served"
     request = built.request | ({"retry": retry} if is_update else {"name": built.name})
-    with naming_options({}, _OPTION_OF_KEY):
+    with naming_options({}, option_of_key(ModelOptions)):
         checked = dict(client.post(path, **request, dry_run=True))
         if dry_run or not checked["changes"]:
             return checked

@@ -11,8 +11,6 @@ from click.testing import CliRunner
 import sim.cli
 from meshd.cli import GUESSED_COMMANDS, OUTPUT_OPTIONS, build_app
 from meshd.cli.event_kinds import EVENT_KINDS, LISTED_PREFIXES, check_event_kind
-from meshd.cli.service_run import SERVICE_OPTION_OF_KEY
-from meshd.client.options.program import OPTION_OF_KEY
 from meshd.examples import DIGITS
 from meshd.orbits.contacts.plan_file import NAME
 from protocols.errors import InputError, MeshError
@@ -138,7 +136,6 @@ def test_faults_name_options_and_keep_the_users_words(tmp_path: Path) -> None:
     named = sorted(re.findall(r"--[a-z]+", refusal.value.message))
     assert named == ["--deadline", "--env", "--memory", "--partial", "--published", "--shards"]
     assert "'image'" in refusal.value.message
-    assert set(OPTION_OF_KEY.values()) <= {p.opts[0] for p in COMMANDS["meshd job run"].params}
 
 
 @pytest.mark.long
@@ -232,5 +229,3 @@ def test_standing_jobs_and_services_name_their_own_options(line: str, mesh: Home
     with pytest.raises(InputError) as refusal:
         run_here(*line.split(), "--home", str(mesh["bob"]), "--", "true")
     assert line.split()[-2] in refusal.value.message
-    options = {each.opts[0] for each in COMMANDS["meshd service run"].params}
-    assert set(SERVICE_OPTION_OF_KEY.values()) <= options

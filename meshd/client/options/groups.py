@@ -1,7 +1,9 @@
-"""Lists the options of a group, and builds the group from their values."""
+"""Lists the options of a group, builds the group from their values, and derives a job's keys."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
+from functools import reduce
+from itertools import chain
 from typing import Any, get_args, get_type_hints
 
 from meshd.base.options import Option
@@ -28,6 +30,11 @@ class GroupOption:
         """The option's long name without its dashes, which is its key in a project's table."""
         return self.info.names[0].removeprefix("--").partition("/")[0]
 
+    @property
+    def job_keys(self) -> list[str]:
+        """The dotted keys of a job that the option sets or affects."""
+        return list(filter(None, (self.info.sets, *self.info.affects)))
+
 
 def options_of(group: Any) -> Iterator[GroupOption]:
     """Yield the options of a dataclass, in which a field may be another such group."""
@@ -37,6 +44,32 @@ def options_of(group: Any) -> Iterator[GroupOption]:
             yield from options_of(types[each.name])
         else:
             yield GroupOption(each.name, types[each.name], each.default)
+
+
+def values_of(options: Any) -> Iterator[tuple[GroupOption, Any]]:
+    """Yield each option of an assembled group that has a value, with that value as it is read."""
+    by_name = {each.name: each for each in options_of(type(options))}
+    for name, value in vars(options).items():
+        if name not in by_name:
+            yield from values_of(value)
+        elif value is not None:
+            yield by_name[name], by_name[name].info.read(value)
+
+
+def keys_of(*groups: Any) -> dict[str, Any]:
+    """Return the keys of a job file, in nested tables, that some assembled groups set."""
+    keys: dict[str, Any] = {}
+    for option, value in chain.from_iterable(map(values_of, groups)):
+        if option.info.sets:
+            *tables, key = option.info.sets.split(".")
+            reduce(lambda table, name: table.setdefault(name, {}), tables, keys)[key] = value
+    return keys
+
+
+def option_of_key(*groups: Any) -> dict[str, str]:
+    """Return the long name of the option for each key of a job that some groups set or affect."""
+    options = chain.from_iterable(map(options_of, groups))
+    return {key: f"--{each.key}" for each in options for key in each.job_keys}
 
 
 def assemble[Group](group: type[Group], values: Mapping[str, Any]) -> Group:

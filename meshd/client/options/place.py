@@ -16,13 +16,24 @@ PLACE_HELP = (
 Radius = Annotated[
     float,
     Option(
-        "--radius-km", help="Distance from the point or the outline that counts as inside, in km."
+        "--radius-km",
+        sets="placement.region.radius_km",
+        help="Distance from the point or the outline that counts as inside, in km.",
     ),
 ]
 Speed = Annotated[
-    float, Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
+    float,
+    Option(
+        "--speed-km-h",
+        sets="placement.region.speed_km_h",
+        help="Speed of a moving place, such as a ship, in km/h.",
+    ),
 ]
 Heading = Annotated[
     float,
-    Option("--heading-deg", help="Heading of a moving place, in degrees clockwise from north."),
+    Option(
+        "--heading-deg",
+        sets="placement.region.heading_deg",
+        help="Heading of a moving place, in degrees clockwise from north.",
+    ),
 ]

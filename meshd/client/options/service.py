@@ -2,13 +2,12 @@
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 from meshd.base.options import Option
 from meshd.base.units import parse_seconds
 from meshd.client.options.place import EVERYWHERE, PLACE_HELP, Heading, Radius, Speed
 from meshd.client.options.program import (
-    PROGRAM_OPTION_OF_KEY,
     ContainerOptions,
     Exclusions,
     NodeOptions,
@@ -20,22 +19,24 @@ from protocols.bounds import WORK_S_MAX
 from protocols.errors import InputError
 from protocols.jobspec import Limits
 
-SERVICE_OPTION_OF_KEY = PROGRAM_OPTION_OF_KEY | {
-    "limits.wall_s": "--turn-timeout",
-    "placement.region.speed_km_h": "--speed-km-h",
-    "placement.region.heading_deg": "--heading-deg",
-    "estimate_s": "--estimate-s",
-    "kind": "--kind",
-    "model": "--model",
-}
-"""The option of `meshd service run` that sets each key of a job file."""
-
 RADIUS_KM = 1_000.0
 """Default radius of the region over which a service runs."""
 
+
+def _read_turn_timeout(text: str) -> float:
+    if (seconds := parse_seconds(text)) > WORK_S_MAX:
+        raise InputError("usage", f"--turn-timeout is at most {WORK_S_MAX // 86_400} days")
+    return seconds
+
+
 Place = Annotated[
     str | None,
-    Option("--region", help=f"{PLACE_HELP} Default: everywhere, which allows any node."),
+    Option(
+        "--region",
+        sets="placement.region.place",
+        affects=("placement.region",),
+        help=f"{PLACE_HELP} Default: everywhere, which allows any node.",
+    ),
 ]
 Guardians = Annotated[
     int | None,
@@ -50,12 +51,14 @@ Kind = Annotated[
     str,
     Option(
         "--kind",
+        sets="kind",
         help="Kind of program: command (a native program) or wasm (the WebAssembly module "
         "given with --model).",
     ),
 ]
 Module = Annotated[
-    Path | None, Option("--model", help="WebAssembly module to run with --kind wasm.")
+    Path | None,
+    Option("--model", sets="model", read=str, help="WebAssembly module to run with --kind wasm."),
 ]
 Interval = Annotated[
     str,
@@ -67,11 +70,20 @@ Interval = Annotated[
 ]
 Estimate = Annotated[
     float,
-    Option("--estimate-s", help="Expected duration of one run of the program, in seconds."),
+    Option(
+        "--estimate-s",
+        sets="estimate_s",
+        help="Expected duration of one run of the program, in seconds.",
+    ),
 ]
 TurnTimeout = Annotated[
     str,
-    Option("--turn-timeout", help="Time after which a turn is killed, such as 10s."),
+    Option(
+        "--turn-timeout",
+        sets="limits.wall_s",
+        read=_read_turn_timeout,
+        help="Time after which a turn is killed, such as 10s.",
+    ),
 ]
 State = Annotated[
     Path | None,
@@ -110,20 +122,12 @@ class TurnOptions(NodeOptions):
         """The place that the service follows, or None if it runs anywhere."""
         return None if self.place is None or self.place.lower() == EVERYWHERE else self.place
 
-    def to_keys(self, folder: Path) -> dict[str, Any]:
-        """Return the keys of a job file, with paths from `folder`, or raise an `InputError`."""
-        if parse_seconds(self.turn_timeout) > WORK_S_MAX:
-            raise InputError("usage", f"--turn-timeout is at most {WORK_S_MAX // 86_400} days")
-        model = {} if self.model is None else {"model": str((folder / self.model).absolute())}
-        placement = self.to_placement() | self._region_keys(folder)
-        return {"kind": self.kind, "estimate_s": self.estimate_s, "placement": placement, **model}
-
-    def _region_keys(self, folder: Path) -> dict[str, Any]:
-        motion = {"speed_km_h": self.speed_km_h, "heading_deg": self.heading_deg}
+    def check_region(self, folder: Path) -> None:
+        """Raise an `InputError` if the place is unknown, or other options need one."""
         if self.region is None:
-            if self.radius_km != RADIUS_KM or any(motion.values()):
+            if self.radius_km != RADIUS_KM or self.speed_km_h or self.heading_deg:
                 raise InputError("usage", "a radius, speed or heading needs a place for --region")
-            return {}
+            return
         if not self.region:
             raise InputError("usage", "--region needs a place, such as London")
         from meshd.orbits.sky.regions import find_region
@@ -132,7 +136,6 @@ class TurnOptions(NodeOptions):
         # Checking the job would report these errors too, but not with their own codes.
         label, outline = read_outline(place, self.radius_km, warn=lambda _: None)
         find_region(label, self.radius_km, outline)
-        return {"region": {"place": self.region, "radius_km": self.radius_km, **motion}}
 
 
 @dataclass(frozen=True, kw_only=True)

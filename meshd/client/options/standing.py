@@ -5,21 +5,9 @@ from pathlib import Path
 from typing import Annotated
 
 from meshd.base.options import Option
+from meshd.base.units import parse_seconds
 from meshd.client.options.completion import complete_node
-from meshd.client.options.program import (
-    OPTION_OF_KEY,
-    ContainerOptions,
-    Exclusions,
-    ShardOptions,
-    Texts,
-)
-
-STANDING_OPTION_OF_KEY = OPTION_OF_KEY | {
-    "deadline_s": "--time-limit",
-    "limits.wall_s": "--time-limit",
-    "model": "--model",
-}
-"""The option of `meshd standing run` that sets each key of a job file."""
+from meshd.client.options.program import ContainerOptions, Exclusions, ShardOptions, Texts
 
 Pattern = Annotated[
     str | None,
@@ -31,6 +19,7 @@ Nodes = Annotated[
     Texts,
     Option(
         "--on",
+        affects=("placement.nodes",),
         help="Node that runs the job, or a pattern of names such as 'sat-*'. Can be repeated.",
         autocompletion=complete_node,
     ),
@@ -47,10 +36,22 @@ RemoveFiles = Annotated[
 ]
 Model = Annotated[
     Path | None,
-    Option("--model", help="ONNX model (.onnx) or WebAssembly module to run on each file."),
+    Option(
+        "--model",
+        sets="model",
+        read=str,
+        help="ONNX model (.onnx) or WebAssembly module to run on each file.",
+    ),
 ]
 TimeLimit = Annotated[
-    str, Option("--time-limit", help="Time limit for one run, such as 90s or 5m.")
+    str,
+    Option(
+        "--time-limit",
+        sets="deadline_s",
+        read=parse_seconds,
+        affects=("limits.wall_s",),
+        help="Time limit for one run, such as 90s or 5m.",
+    ),
 ]
 
 

@@ -12,8 +12,9 @@ from meshd.base.python_version import python_version
 from meshd.base.service_arguments import parse_interval
 from meshd.client.archive_changes import with_archives_opened
 from meshd.client.connection import Client
-from meshd.client.options.program import naming_options, program_keys
-from meshd.client.options.service import SERVICE_OPTION_OF_KEY, ServiceOptions
+from meshd.client.options.groups import option_of_key
+from meshd.client.options.program import job_keys, naming_options, program_keys
+from meshd.client.options.service import ServiceOptions
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.item import ItemPlan, Planning, Record
 from meshd.client.project.metadata import dependency_warnings, python_warnings
@@ -55,7 +56,7 @@ class ServiceRequest:
             every_s = parse_interval(work.options.every)
             keys = _keys(work, warn)
             client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-            with naming_options(keys | {"name": work.name}, SERVICE_OPTION_OF_KEY):
+            with naming_options(keys | {"name": work.name}, option_of_key(ServiceOptions)):
                 job = _build(client, work, keys, warn)
                 turn_spec(job, keys)
         return cls(client, work, keys, job, every_s)
@@ -118,7 +119,7 @@ class ServiceRequest:
     @contextmanager
     def _naming(self) -> Iterator[None]:
         keys = self.keys | {"name": self.work.name}
-        with self.work.naming_keys(), naming_options(keys, SERVICE_OPTION_OF_KEY):
+        with self.work.naming_keys(), naming_options(keys, option_of_key(ServiceOptions)):
             yield
 
 
@@ -205,8 +206,12 @@ def _keys(work: DescribedWork[ServiceOptions], warn: Callable[[str], None]) -> d
     """Return the keys of a job file that describe a service's turns."""
     job = work.options.job
     turn = job.turn
-    keys = job.program.to_keys(turn.turn_timeout) | turn.to_keys(work.folder)
-    keys |= job.container.to_keys() | {"command": work.program}
+    keys = {"files": [], "image": ""} | job_keys(job) | {"command": work.program}
+    turn.check_region(work.folder)
+    if turn.region is None:
+        del keys["placement"]["region"]
+    if turn.model:
+        keys["model"] = str((work.folder / turn.model).absolute())
     if turn.kind == "command" and work.program:
         keys |= program_keys(work.program, job.container.image, job.program.file, work.folder)
     elif turn.kind == "command" and job.container.image is None:
@@ -226,7 +231,7 @@ def _build(
         client.machine.require_installation("image")
     elif work.table and work.program[:1] in (["python"], ["python3"]):
         data = work.table.document.data
-        nodes = keys["placement"]["nodes"]
+        nodes = keys["placement"].get("nodes", [])
         for warning in python_warnings(data, client, nodes, has_requirements=bool(packages)):
             warn(warning)
         for warning in dependency_warnings(data) if packages is None else ():

@@ -8,8 +8,9 @@ from typing import Any
 from meshd.base.names import some_names
 from meshd.client.archive_changes import with_archives_opened
 from meshd.client.connection import Client
-from meshd.client.options.program import naming_options, program_keys, time_limit_warnings
-from meshd.client.options.standing import STANDING_OPTION_OF_KEY, StandingOptions
+from meshd.client.options.groups import option_of_key
+from meshd.client.options.program import job_keys, naming_options, program_keys, time_limit_warnings
+from meshd.client.options.standing import StandingOptions
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.item import ItemPlan, Planning, Record
 from meshd.client.standing import build_standing, standing_path
@@ -38,11 +39,11 @@ class StandingRequest:
         with work.naming_keys():
             keys = _keys(work, warn)
             client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-            if keys["image"]:
+            if "image" in keys:
                 client.machine.require_installation("image")
             for warning in time_limit_warnings(keys):
                 warn(warning)
-            with naming_options(keys, STANDING_OPTION_OF_KEY):
+            with naming_options(keys, option_of_key(StandingOptions)):
                 return cls(client, work, keys, build_standing(keys, work.name, work.folder, warn))
 
     def check(self, *, replace: bool) -> Record:
@@ -61,7 +62,7 @@ class StandingRequest:
         body |= {"name": work.name, "pattern": options.pattern, "nodes": options.nodes}
         body |= {"existing": options.existing, "remove_files": options.remove_files}
         body |= {"project": work.project} if work.project else {}
-        with work.naming_keys(), naming_options(self.keys, STANDING_OPTION_OF_KEY):
+        with work.naming_keys(), naming_options(self.keys, option_of_key(StandingOptions)):
             return dict(self.client.post(f"/v1/standing{more}", spec=self.job.spec, **body))
 
 
@@ -117,10 +118,10 @@ def _keys(work: DescribedWork[StandingOptions], warn: Callable[[str], None]) -> 
         raise InputError("usage", "name the files to run on with --published, such as 'images/*'")
     if not options.nodes:
         raise InputError("usage", "name the nodes that run it with --on, such as 'sat-*'")
-    keys = options.shard.to_keys(options.time_limit) | options.container.to_keys()
+    keys = job_keys(options)
     if options.model:
         kind = "onnx" if options.model.suffix == ".onnx" else "wasm"
-        keys |= {"kind": kind, "model": str(options.model), "command": work.program}
+        keys |= {"kind": kind, "command": work.program}
     else:
         keys |= program_keys(work.program, image, options.shard.file, work.folder)
-    return keys | {"files": work.files(keys["files"], options.exclude or [], warn)}
+    return keys | {"files": work.files(keys.get("files", []), options.exclude or [], warn)}

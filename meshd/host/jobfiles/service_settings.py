@@ -12,15 +12,16 @@ import msgspec
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec, Limits, PlacementSpec
 
+_NOT_KEPT = (
+    *("name", "kind", "shards", "model", "files", "parts", "python", "environments", "image"),
+    *("user", "entrypoint", "shm_mb", "stage", "stages", "sink", "guardians", "verify"),
+    *("tolerance", "piped", "live_output", "keep_going", "publish", "publish_copies", "speculate"),
+    *("outputs_of", "reuse", "resident", "beside", "inline_blobs", "limits", "placement"),
+)
+"""The keys that belong to a job's program, that a service cannot have, or that are tables."""
+
 SETTINGS = (
-    "accelerator",
-    "deadline_s",
-    "env",
-    "estimate_s",
-    "network",
-    "output_bytes",
-    "priority",
-    "retries",
+    *sorted(key for key in JobSpec.__struct_fields__ if key not in _NOT_KEPT),
     *(f"limits.{key}" for key in Limits.__struct_fields__),
     *(f"placement.{key}" for key in PlacementSpec.__struct_fields__),
 )

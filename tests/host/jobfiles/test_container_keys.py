@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from meshd.base.intake.documents import ParsedDocument
-from meshd.client.options.program import ContainerOptions
+from meshd.client.options.program import ContainerOptions, job_keys
 from meshd.host.jobfiles.build import build
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.validate import spec_faults
@@ -38,7 +38,7 @@ def test_each_stage_s_keys_reach_its_shards(tmp_path: Path) -> None:
 
 
 def test_a_job_without_the_options_needs_no_network(tmp_path: Path) -> None:
-    keys = ContainerOptions().to_keys()
+    keys = job_keys(ContainerOptions())
     assert not needs_network(spec_of(tmp_path, command=["true"], **keys))
 
 
@@ -71,4 +71,4 @@ def test_a_daemon_refuses_a_user_without_an_image() -> None:
 
 @pytest.mark.parametrize("size", ["256m", "256MB", "0.25g", "256", "268435456"])
 def test_the_size_of_shared_memory_is_read_in_docker_s_forms_too(size: str) -> None:
-    assert ContainerOptions("app.tar", None, None, size, "host").to_keys()["shm_mb"] == 256
+    assert job_keys(ContainerOptions("app.tar", None, None, size, "host"))["shm_mb"] == 256

@@ -8,7 +8,7 @@ import pytest
 
 from meshd.base.intake.documents import format_toml
 from meshd.cli.job_options import JobOptions
-from meshd.client.options.program import ContainerOptions
+from meshd.client.options.program import ContainerOptions, job_keys
 from meshd.host.jobfiles.read import read_job
 from meshd.host.jobfiles.validate import job_faults
 from protocols.bounds import INPUTS_MAX
@@ -75,13 +75,13 @@ def test_a_job_that_no_file_describes_is_checked_when_it_is_built() -> None:
 
 def test_a_command_names_its_options() -> None:
     with pytest.raises(InputError, match="--publish-copies needs a prefix in --publish"):
-        JobOptions(publish_copies=2).to_keys()
+        job_keys(JobOptions(publish_copies=2))
     with pytest.raises(InputError, match=r"--shm-size applies only .* add --image"):
-        ContainerOptions(shm_size="1G").to_keys()
+        job_keys(ContainerOptions(shm_size="1G"))
 
 
 def test_faults_keep_the_error_codes_of_earlier_releases(tmp_path: Path) -> None:
-    options = JobOptions(publish="tiles/*").to_keys()
+    options = job_keys(JobOptions(publish="tiles/*"))
     for keys, code in (({"tolerance": 0.001}, "bad-job"), (options, "bad-job-file")):
         (tmp_path / "job.json").write_bytes(msgspec.json.encode({"command": ["true"]} | keys))
         with pytest.raises(InputError) as caught:
