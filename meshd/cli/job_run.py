@@ -31,14 +31,13 @@ from meshd.cli.job_words import followed_log
 from meshd.cli.output import Home, Json, format_count, print_chunks, print_result
 from meshd.client.connection import Client, job_path
 from meshd.client.options.completion import complete_node
-from meshd.client.options.groups import option_of_key
+from meshd.client.options.naming import naming_options
 from meshd.client.options.program import (
     Command,
     ContainerOptions,
     ShardOptions,
     Texts,
     job_keys,
-    naming_options,
     program_keys,
     time_limit_warnings,
 )
@@ -159,9 +158,7 @@ def run_job(
 ) -> None:
     """Submit the job that these keys of a job file describe, and print its output or its id."""
     submit = _submit_stdin if options.stdin else _submit
-    with naming_options(
-        keys, option_of_key(ContainerOptions, ShardOptions, InputOptions, JobOptions)
-    ):
+    with naming_options(ContainerOptions, ShardOptions, InputOptions, JobOptions):
         accepted, live = submit(client, keys, submission, complete)
     follow_job(client, accepted, live=live, detach=options.detach, json=json)
 

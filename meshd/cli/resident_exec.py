@@ -13,13 +13,12 @@ from meshd.cli.output import Home, Json
 from meshd.cli.resident import Name
 from meshd.client.connection import Client
 from meshd.client.options.completion import complete_node
-from meshd.client.options.groups import option_of_key
+from meshd.client.options.naming import naming_options
 from meshd.client.options.program import (
     Command,
     Files,
     OutputSize,
     ProgramOptions,
-    naming_options,
     program_keys,
 )
 from meshd.client.resident_exec import build_exec
@@ -57,7 +56,7 @@ def exec(
         raise InputError("usage", "give a command after a double dash")
     keys = program_keys(command, None, file)
     client = Client(home)
-    with naming_options(keys, option_of_key(ProgramOptions, JobOptions)), ExitStack() as stack:
+    with naming_options(ProgramOptions, JobOptions), ExitStack() as stack:
         stdin = None
         if is_stdin_redirected():
             client.get("/v1/id")  # Fail before any input is consumed.

@@ -17,7 +17,7 @@ from meshd.cli.project_tables import ProjectFolder, describe, given_options
 from meshd.cli.services import Address, print_warnings
 from meshd.client.connection import Client
 from meshd.client.options.groups import option_of_key
-from meshd.client.options.program import Command, Texts, with_option_names
+from meshd.client.options.program import Command, Texts
 from meshd.client.options.service import (
     ServiceOptions,
     ServiceProgramOptions,
@@ -32,9 +32,7 @@ from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError
 
 _SETTING_OF_OPTION = {
-    option.removeprefix("--"): key
-    for key, option in option_of_key(ServiceOptions).items()
-    if key in SETTINGS
+    option: key for key, option in option_of_key(ServiceOptions).items() if key in SETTINGS
 }
 """The key of each option whose value an update keeps, by the option's name without dashes."""
 
@@ -142,8 +140,7 @@ def update(
             answer = request.update(name, wait_s)
         else:
             answer = request.amend(name, every_s, replaced, wait_s)
-    for warning in answer["warnings"]:
-        print_warning(with_option_names(warning, option_of_key(ServiceOptions)))
+    print_warnings(answer)
     if fault := request.guardians_fault(answer):
         print_warning(fault)
     print_outcome(answer, f"{answer['service']} runs its new program", json)

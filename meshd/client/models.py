@@ -10,13 +10,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshd.client.connection import Client, served_path
-from meshd.client.options.groups import option_of_key
 from meshd.client.options.model import ModelOptions
-from meshd.client.options.program import naming_options
 from meshd.client.upload import Progress, upload
 from meshd.host.adapters.scratch_folder import scratch_folder
 from meshd.host.adapters.terminal import working
 from protocols.errors import InputError
+from protocols.faults import keyed
 
 if TYPE_CHECKING:
     from meshd.apps.serving.models.package import ModelPackage
@@ -39,8 +38,7 @@ def check_model(client: Client, name: str, options: ModelOptions, folder: Path) 
         MeshError: The daemon's reason why it would not serve the model.
     """
     request = {"memory_mb": 1} | options.request_keys(folder, lambda warning: None)
-    with naming_options({}, option_of_key(ModelOptions)):
-        client.post("/v1/served/check", **request, name=name, kind="onnx", parts=[])
+    client.post("/v1/served/check", **request, name=name, kind="onnx", parts=[])
 
 
 @contextmanager
@@ -70,7 +68,7 @@ def build_model(
             model, scratch, options.stages, options.bits, options.context_tokens, folder
         )
         if package.fields["kind"] == "chat" and options.replicas > 1:
-            raise InputError("usage", "--replicas must be 1 for a language model")
+            raise InputError("usage", keyed(t"<--replicas> must be 1 for a language model"))
         for warning in package.warnings:
             warn(warning)
         names = {"program": os.path.normpath(model), "project": project}
@@ -100,12 +98,11 @@ def order_model(
     """
     path = f"{served_path(built.name)}/update" if is_update else "/v1/served"
     request = built.request | ({"retry": retry} if is_update else {"name": built.name})
-    with naming_options({}, option_of_key(ModelOptions)):
-        checked = dict(client.post(path, **request, dry_run=True))
-        if dry_run or not checked["changes"]:
-            return checked
-        upload(client, built.package.blobs, progress)
-        return dict(client.post(path, **request))
+    checked = dict(client.post(path, **request, dry_run=True))
+    if dry_run or not checked["changes"]:
+        return checked
+    upload(client, built.package.blobs, progress)
+    return dict(client.post(path, **request))
 
 
 def package_model(
@@ -161,7 +158,9 @@ def package_model(
 
 def _refuse_language_options(*options: object) -> None:
     if any(options):
-        raise InputError("usage", "--split, --bits and --context are for language models")
+        raise InputError(
+            "usage", keyed(t"<--split>, <--bits> and <--context> are for language models")
+        )
 
 
 def _is_embedding_model(folder: Path) -> bool:

@@ -5,7 +5,7 @@ The function's top-level package travels with its data, under the paths that it 
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +13,7 @@ from meshd.client.connection import Client
 from meshd.client.project.files import project_files
 from meshd.client.project.metadata import dependency_warnings, metadata_file, python_warnings
 from meshd.client.resident_program import Program, as_names, as_paths, build_resident
-from meshd.client.resident_table import ResidentTable, read_table, with_table_keys
+from meshd.client.resident_table import ResidentTable, key_of_argument, read_table
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.entry_point import import_roots
 from meshd.host.jobfiles.schema import StrPath
@@ -67,14 +67,16 @@ class ResidentProject:
 
     def build(self, client: Client, nodes: Sequence[str], warn: Callable[[str], None]) -> BuiltJob:
         """Build the version for some names or patterns of nodes, as `build_resident` does."""
+        from meshd.client.options.naming import reworded
+
         if not self.program and not self.options.get("image"):
             message = 'it is missing; write "MODULE:FUNCTION", or a command as a list'
-            raise InputError("bad-project", self.table.located("program", message))
+            raise self.table.error("program", message)
         for warning in self.table.warnings:
             warn(warning)
         options = {**self.options, "folder": self.folder.absolute()}
         exclude = as_names(options.pop("exclude", ()))
-        names = [*self._listed_files(exclude), *self._own_script()]
+        names = [*map(str, as_paths(options.get("files", ()))), *self._own_script()]
         wanted = as_paths(options.get("requirements", ()))
         options["requirements"] = [self._wheel_path(each) for each in wanted]
         generated: dict[str, bytes] = {}
@@ -86,27 +88,19 @@ class ResidentProject:
             generated = {root + path: content for path, content in own.items()}
             for warning in self._python_warnings(client, nodes):
                 warn(warning)
-        options["files"] = project_files(self.folder, names, exclude, warn)
-
-        def warn_with_keys(warning: str) -> None:
-            warn(with_table_keys(warning))
-
-        with self.table.naming_keys(self.overridden):
-            name = self.table.name
+        keys = key_of_argument()
+        table = replace(self.table, overridden=frozenset(map(keys.get, self.overridden)))
+        with table.naming_keys(keys):
+            options["files"] = project_files(self.folder, names, exclude, warn)
             return build_resident(
-                client, name, self.program, nodes, options, warn_with_keys, generated
+                client,
+                table.name,
+                self.program,
+                nodes,
+                options,
+                lambda warning: warn(reworded(warning, keys, "`{}`")),
+                generated,
             )
-
-    def _listed_files(self, exclude: Sequence[str]) -> list[str]:
-        """Return the files to send besides the package, or raise "missing-file" with their key."""
-        names = [str(each) for each in as_paths(self.options.get("files", ()))]
-        if "files" not in self.overridden:
-            try:
-                project_files(self.folder, names, exclude, lambda _warning: None)
-            except InputError as error:
-                faults = (self.table.located("file", line) for line in error.message.split("\n"))
-                raise InputError(error.code, "\n".join(faults)) from None
-        return names
 
     def _own_script(self) -> list[str]:
         """Return the program of a command if it is given as ./PROGRAM, which then travels too."""
@@ -140,7 +134,7 @@ class ResidentProject:
         if len(found) > 1:
             places = " and ".join(root + name for root, name in found)
             message = f"{package} may mean {places}; keep only one of them"
-            raise InputError("bad-project", self.table.located("program", message))
+            raise self.table.error("program", message)
         return found[0] if found else None
 
     def _python_warnings(self, client: Client, nodes: Sequence[str]) -> Iterator[str]:

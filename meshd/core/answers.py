@@ -4,7 +4,8 @@ from typing import Literal
 
 import msgspec
 
-from protocols.errors import InputError, MeshError, NotFound
+from protocols.errors import InputError, MeshError, NotFound, message_parts
+from protocols.faults import KeyedText
 
 
 class RequestResult(msgspec.Struct, frozen=True, kw_only=True, tag="Done"):
@@ -29,13 +30,17 @@ class RequestRefusal(msgspec.Struct, frozen=True, tag="Refused"):
     message: str
     cause: Literal["state", "input", "name"] = "state"
     """The kind of fault: "input" stands for an `InputError`, and "name" for `NotFound`."""
+    parts: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """The `KeyedText.parts` of a message that names keys."""
 
     @classmethod
     def from_error(cls, error: MeshError) -> RequestRefusal:
+        parts = message_parts(error) or msgspec.UNSET
         if isinstance(error, NotFound):
-            return cls(error.code, error.message, "name")
-        return cls(error.code, error.message, "input" if isinstance(error, InputError) else "state")
+            return cls(error.code, error.message, "name", parts)
+        is_input = isinstance(error, InputError)
+        return cls(error.code, error.message, "input" if is_input else "state", parts)
 
     def as_error(self) -> MeshError:
         kind = {"state": MeshError, "input": InputError, "name": NotFound}[self.cause]
-        return kind(self.code, self.message)
+        return kind(self.code, KeyedText.from_parts(self.parts) if self.parts else self.message)

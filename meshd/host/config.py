@@ -22,7 +22,7 @@ from meshd.base.intake.documents import (
     edit_toml,
     parse_toml,
 )
-from meshd.base.intake.key_faults import KeyFault, KeyPath, shape_faults
+from meshd.base.intake.key_faults import shape_faults
 from meshd.base.intake.places import name_of_place, split_places
 from meshd.base.names import did_you_mean
 from meshd.base.units import parse_duration, parse_mebibytes
@@ -34,6 +34,7 @@ from meshd.host.setting_units import AGES, RETENTION_MAX_NS, respell_units
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.bounds import DECLARED_SPEED_MAX, DECLARED_SPEED_MIN
 from protocols.errors import InputError
+from protocols.faults import KeyFault, KeyPath
 from protocols.jobspec import Accelerator
 from protocols.transfer_budget import (
     DAEMON_THROUGHPUT_BPS,

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any
 
 from meshd.base.intake.documents import ParsedDocument
-from meshd.base.intake.key_faults import KeyFault
 from meshd.base.units import (
     MONTH,
     is_duration,
@@ -18,6 +17,7 @@ from meshd.base.units import (
 )
 from meshd.host.adapters.user_files import warn_once
 from protocols.errors import InputError
+from protocols.faults import KeyFault
 from protocols.types import HOUR, MINUTE
 
 RETENTION_MAX_NS = 36_500 * 24 * HOUR

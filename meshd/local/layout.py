@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
-from meshd.base.intake.key_faults import SYNONYMS, TYPO_LIKENESS, KeyFault, dotted
+from meshd.base.intake.key_faults import SYNONYMS, TYPO_LIKENESS, dotted
 from meshd.base.mesh_tables import Cable, Hardware, daemon_settings
 from meshd.base.names import fold, matching_nodes, nearest, not_found
 from meshd.base.units import parse_duration
@@ -21,6 +21,7 @@ from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.config import check_settings
 from meshd.local.fleet import SIMULATED_LINK_KEYS, FleetNodeKeys, FleetTables, site_settings
 from protocols.errors import InputError, MeshError
+from protocols.faults import KeyFault
 from protocols.types import Duration, Instant
 
 LOCAL_NODES_MAX = 32

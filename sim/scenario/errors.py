@@ -6,8 +6,9 @@ from contextlib import contextmanager
 from meshd.base.intake.documents import (
     ParsedDocument,
 )
-from meshd.base.intake.key_faults import KeyFault, dotted
+from meshd.base.intake.key_faults import dotted
 from protocols.errors import InputError, MeshError
+from protocols.faults import KeyFault
 
 
 class ScenarioError(InputError):
@@ -18,7 +19,7 @@ class ScenarioError(InputError):
         super().__init__("bad-scenario", f"{message}, at {where}" if where else message)
         self.where = where
         """Path of the offending key, such as `timeline[2].nodes`; "" for the whole scenario."""
-        self.faults: Sequence[KeyFault] = [KeyFault((where,), self.message)]
+        self.faults = [KeyFault((where,), self.message)]
         """Every mistake that the message lists. `where` is the key of the first."""
 
     @classmethod

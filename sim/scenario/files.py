@@ -22,7 +22,7 @@ from meshd.base.intake.documents import (
     key_lines,
     parse_toml,
 )
-from meshd.base.intake.key_faults import KeyFault, fields_of, shape_faults, with_rates_as_numbers
+from meshd.base.intake.key_faults import fields_of, shape_faults, with_rates_as_numbers
 from meshd.base.intake.places import is_station_file
 from meshd.base.mesh_tables import Hardware
 from meshd.base.names import did_you_mean
@@ -32,6 +32,7 @@ from meshd.network.files.names import name_fault
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.errors import MeshError
+from protocols.faults import KeyFault
 from protocols.types import HOUR, SECOND
 from sim.scenario.actions import (
     DURATION_FIELDS,

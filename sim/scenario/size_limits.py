@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from meshd.base.intake.key_faults import KeyFault
 from protocols.bounds import BLOB_BYTES_MAX, FILE_PART_BYTES, SPLIT_SHARDS_MAX, STAGES_MAX
+from protocols.faults import KeyFault
 from sim.scenario.actions import Submit
 from sim.scenario.errors import ScenarioError
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 from msgspec import UNSET
 
-from meshd.base.intake.key_faults import KeyFault, shape_faults
+from meshd.base.intake.key_faults import shape_faults
 from meshd.base.units import parse_duration
 from meshd.core import FilePublished
 from meshd.host.jobfiles.validate import job_faults
@@ -17,6 +17,7 @@ from meshd.scheduler.jobs.identity import stem_of
 from meshd.scheduler.jobs.job_ids import untagged
 from meshd.scheduler.jobs.states import JobView, Phase
 from protocols.cid import cid_of
+from protocols.faults import KeyFault
 from protocols.jobspec import (
     DEFAULT_PRIORITY,
     File,

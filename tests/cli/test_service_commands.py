@@ -4,6 +4,7 @@ from collections import defaultdict
 from typing import Any
 
 import click
+import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -12,8 +13,10 @@ from meshd.cli import service_run, services
 from meshd.cli.parameters import command_of
 from meshd.client import Mesh, requirements
 from meshd.client.connection import Client
-from meshd.host.jobfiles.service_settings import dropped
+from meshd.scheduler.residents.changes import dropped_settings
+from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.jobspec import JobSpec
 from protocols.service import NEVER_S
 
 OPTIONS = "-e A=1 -e B=2 --memory 2G --turn-timeout 10s --label x --on b --network none"
@@ -26,6 +29,10 @@ def invoke(command, line: str) -> str:
     result = CliRunner().invoke(app, line, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     return result.stdout
+
+
+def dropped(*specs: dict[str, Any]) -> list[str]:
+    return list(dropped_settings(*(msgspec.convert(each, JobSpec) for each in specs)))
 
 
 @pytest.fixture
@@ -52,8 +59,8 @@ def test_an_update_keeps_the_settings_that_it_does_not_give(specs):
 @pytest.mark.parametrize(
     ("options", "lost"),
     [
-        ("--turn-timeout 1m", ["'limits.wall_s'"]),
-        ("--reset network --reset on", ["'network'", "'placement.nodes'"]),
+        ("--turn-timeout 1m", ["the time limit"]),
+        ("--reset network --reset on", ["the network", "the nodes"]),
         ("--reset env -e B=2", ["the variable A"]),
     ],
 )
@@ -68,8 +75,9 @@ def test_a_reservation_goes_with_its_memory_limit(specs):
     assert ["reserved_mb" in spec["limits"] for spec in specs] == [True, False]
 
 
-def test_a_forgotten_file_or_image_is_named():
-    assert dropped({"files": [{"path": "a"}], "image": {}}, {}) == ["'image'", "the file a"]
+def test_a_forgotten_file_or_image_is_named(specs):
+    old = specs[0] | {"files": [{"path": "a", "cid": cid_of(b"")}], "image": {}}
+    assert dropped(old, specs[0]) == ["the image", "the file a"]
 
 
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
+from protocols.faults import keyed
 from protocols.jobspec import ANY_ACCELERATOR, CPU, PlacementSpec
 from protocols.serve import ControlState, Directory, Locate, ModelSpec, ReplicaState
 from protocols.types import NodeId
@@ -284,8 +285,10 @@ class ModelControllers:
             matches = sorted(names.matching(text), key=names.name_of)
             nodes |= dict.fromkeys([each for each in matches if not is_revoked(each)] or matches)
         if len(nodes) > NODES_MAX:
-            message = f"--on matches {len(nodes):,} nodes, but at most {NODES_MAX} are allowed"
-            raise InputError("bad-service", f"{message}; use --label instead")
+            message = keyed(
+                t"<--on> matches {len(nodes):,} nodes, but at most {NODES_MAX} are allowed"
+            )
+            raise InputError("bad-service", keyed(t"{message}; use <--label> instead"))
         return tuple(nodes)
 
     def check(self, request: ServeRequest) -> None:
@@ -341,14 +344,20 @@ class ModelControllers:
         """Return the constraints of a request with their names resolved, or raise `MeshError`."""
         context = self._context
         if request.only_in_region and not request.over:
-            raise InputError("bad-service", "--only-in-region needs a place: add --region PLACE")
+            raise InputError(
+                "bad-service", keyed(t"<--only-in-region> needs a place: add <--region> PLACE")
+            )
         if request.sunlit and context.plan_source is None:
-            message = "--sunlit needs orbits; omit it, or start the daemon with --constellation"
-            raise InputError("bad-service", message)
+            advice = "omit it, or start the daemon with --constellation"
+            raise InputError("bad-service", keyed(t"<--sunlit> needs orbits; {advice}"))
         if request.kind == "chat" and request.spread:
-            raise InputError("bad-service", "a language model has one replica; omit --spread")
+            raise InputError(
+                "bad-service", keyed(t"a language model has one replica; omit <--spread>")
+            )
         if request.kind == "chat" and request.accelerator not in (ANY_ACCELERATOR, CPU):
-            raise InputError("bad-service", "a language model runs on the CPU; omit --accelerator")
+            raise InputError(
+                "bad-service", keyed(t"a language model runs on the CPU; omit <--accelerator>")
+            )
         named = self._nodes(request)
         placement = PlacementSpec(
             labels=tuple(request.labels),
@@ -527,10 +536,9 @@ class ModelControllers:
             raise InputError("bad-service", f"the outline {unused[0]!r} is not listed in 'over'")
         for text in request.over:
             if source is None:
-                message = f"--region {text} needs a daemon with a constellation; omit --region"
-                raise InputError(
-                    "bad-service", message + ", or start the daemon with --constellation"
-                )
+                fault = keyed(t"<--region> {text} needs a daemon with a constellation")
+                advice = keyed(t"omit <--region>, or start the daemon with --constellation")
+                raise InputError("bad-service", keyed(t"{fault}; {advice}"))
             outline = request.outlines.get(text, "")
             sky = source.at(self._context.clock.now()).sky
             station = None if outline else _station_at(sky, text)

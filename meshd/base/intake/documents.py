@@ -15,13 +15,8 @@ from typing import Any
 import msgspec
 
 from meshd.base.escaping import for_comment
-from meshd.base.intake.key_faults import (
-    KeyFault,
-    KeyPath,
-    dotted,
-    shape_faults,
-    with_rates_as_numbers,
-)
+from meshd.base.intake.key_faults import dotted, shape_faults, with_rates_as_numbers
+from protocols.faults import KeyFault, KeyPath
 
 FAULTS_MAX = 50
 """Maximum number of errors listed for one document."""

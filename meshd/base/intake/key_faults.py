@@ -7,7 +7,6 @@ first, and follows the same types to the keys that take a data rate.
 
 import re
 from collections.abc import Container, Iterator
-from dataclasses import dataclass
 from functools import cache
 from types import UnionType
 from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, Union, get_args, get_origin
@@ -16,9 +15,7 @@ import msgspec
 
 from meshd.base.names import LISTED_MAX, did_you_mean, nearest
 from meshd.base.units import rate_as_number, rate_key_unit
-
-KeyPath: TypeAlias = tuple[str | int, ...]
-"""The path to a value in a document, as keys and list indices: `("stages", "map", "inputs", 2)`."""
+from protocols.faults import KeyFault, KeyPath, keyed
 
 _Record: TypeAlias = type[msgspec.Struct]
 
@@ -33,16 +30,6 @@ SYNONYMS = {
     "endpoints": ("between",),
 }
 """Keys that other network tools use, each with the keys that it may mean here, likeliest first."""
-
-
-@dataclass(frozen=True, slots=True)
-class KeyFault:
-    """One error in a document: the path of the offending key, and a message that names the key."""
-
-    place: KeyPath
-    message: str
-    code: str = ""
-    """The error code, if it differs from the usual one for the document's format."""
 
 
 def dotted(place: KeyPath) -> str:
@@ -139,7 +126,7 @@ def _table_faults(
             meant = _synonyms(key, absent, {})
             for fault in _faults(value, fields[key].type, (*place, key), around, strict):
                 hint = f"; or did you mean {meant[0]}?" if meant else ""
-                yield KeyFault(fault.place, fault.message + hint, fault.code)
+                yield KeyFault(fault.place, keyed(t"{fault.message}{hint}"), fault.code)
         elif key != tag:
             hint = _hint(str(key), value, around)
             yield KeyFault((*place, key), f"unknown key {dotted((*place, key))!r}{hint}")
@@ -150,7 +137,7 @@ def _table_faults(
 
 
 def _fault(place: KeyPath, reason: str) -> KeyFault:
-    return KeyFault(place, f"{dotted(place)}: {reason}" if place else reason)
+    return KeyFault(place, keyed(t"{dotted(place):key}: {reason}") if place else reason)
 
 
 def _value_fault(value: Any, kind: Any, place: KeyPath, error: str) -> KeyFault:

@@ -7,6 +7,7 @@ from itertools import chain
 from typing import Any, get_args, get_type_hints
 
 from meshd.base.options import Option
+from protocols.errors import blaming
 
 
 @dataclass(frozen=True)
@@ -31,9 +32,9 @@ class GroupOption:
         return self.info.names[0].removeprefix("--").partition("/")[0]
 
     @property
-    def job_keys(self) -> list[str]:
-        """The dotted keys of a job that the option sets or affects."""
-        return list(filter(None, (self.info.sets, *self.info.affects)))
+    def spellings(self) -> list[str]:
+        """The names by which a message may mean the option: its own, and the keys of a job."""
+        return list(filter(None, (f"--{self.key}", self.info.sets, *self.info.affects)))
 
 
 def options_of(group: Any) -> Iterator[GroupOption]:
@@ -53,7 +54,10 @@ def values_of(options: Any) -> Iterator[tuple[GroupOption, Any]]:
         if name not in by_name:
             yield from values_of(value)
         elif value is not None:
-            yield by_name[name], by_name[name].info.read(value)
+            option = by_name[name]
+            with blaming(f"--{option.key}"):
+                value = option.info.read(value)
+            yield option, value
 
 
 def keys_of(*groups: Any) -> dict[str, Any]:
@@ -67,9 +71,9 @@ def keys_of(*groups: Any) -> dict[str, Any]:
 
 
 def option_of_key(*groups: Any) -> dict[str, str]:
-    """Return the long name of the option for each key of a job that some groups set or affect."""
+    """Return the long name of each option of some groups, without dashes, by its `spellings`."""
     options = chain.from_iterable(map(options_of, groups))
-    return {key: f"--{each.key}" for each in options for key in each.job_keys}
+    return {key: each.key for each in options for key in each.spellings}
 
 
 def assemble[Group](group: type[Group], values: Mapping[str, Any]) -> Group:

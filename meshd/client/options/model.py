@@ -8,10 +8,19 @@ from typing import Annotated, Any, Literal
 from meshd.base.options import Option
 from meshd.base.units import parse_mebibytes
 from meshd.client.options.completion import complete_node
+from meshd.client.options.groups import keys_of
 from meshd.client.options.place import EVERYWHERE, Heading, Speed
 from meshd.client.options.program import OperatorName
 from meshd.host.adapters.region_files import read_outline
-from protocols.errors import InputError
+from protocols.errors import InputError, blaming
+from protocols.faults import keyed
+
+
+def _read_memory(text: str) -> int:
+    if (mebibytes := parse_mebibytes(text)) == 0:
+        raise InputError("usage", keyed(t"<--memory> must be at least 1M"))
+    return mebibytes
+
 
 Over = Annotated[
     list[str] | None,
@@ -119,6 +128,8 @@ Memory = Annotated[
     str | None,
     Option(
         "--memory",
+        sets="limits.memory_mb",
+        read=_read_memory,
         metavar="SIZE",
         help="Memory limit of each replica, such as 2G, or a number of MiB. Default: estimated "
         "from the size of the model.",
@@ -173,7 +184,7 @@ class ModelOptions:
             "heading_deg": self.heading_deg,
             "replicas": self.replicas,
             "replicas_max": self.replicas_max,
-            **_memory_limit(self.memory),
+            **keys_of(self).get("limits", {}),
             **_places_with_outlines(places, self.radius_km, folder, warn),
             **{key: value for key, value in optional.items() if value},
         }
@@ -183,9 +194,13 @@ def _fixed_places(over: list[str], speed_km_h: float) -> list[str]:
     """Return the places that `--region` names, which are none for "everywhere"."""
     places = [place for place in over if place.lower() != EVERYWHERE]
     if places and len(places) < len(over):
-        raise InputError("usage", "--region everywhere cannot be combined with other places")
+        raise InputError(
+            "usage", keyed(t"<--region> everywhere cannot be combined with other places")
+        )
     if speed_km_h and not places:
-        raise InputError("usage", "--speed-km-h needs a starting point: add --region PLACE")
+        raise InputError(
+            "usage", keyed(t"<--speed-km-h> needs a starting point: add <--region> PLACE")
+        )
     return places
 
 
@@ -196,17 +211,11 @@ def _places_with_outlines(
     if radius_km is not None and not places:
         warn("--radius-km has no effect without a place: add --region PLACE")
     radius_km = 1_000.0 if radius_km is None else radius_km
-    read = [read_outline(place, radius_km, folder, warn) for place in places]
+    with blaming("--region"):
+        read = [read_outline(place, radius_km, folder, warn) for place in places]
     outlines = {name: outline for name, outline in read if outline}
     if any(outline != outlines.get(name, "") for name, outline in read):
-        raise InputError("usage", "two GeoJSON files of --region have the same name; rename one")
+        raise InputError(
+            "usage", keyed(t"two GeoJSON files of <--region> have the same name; rename one")
+        )
     return {"over": [name for name, _ in read], **({"outlines": outlines} if outlines else {})}
-
-
-def _memory_limit(text: str | None) -> dict[str, int]:
-    """Return the key of a request that `--memory` sets, if the option was given."""
-    if text is None:
-        return {}
-    if (mebibytes := parse_mebibytes(text)) == 0:
-        raise InputError("usage", "--memory must be at least 1M")
-    return {"memory_mb": mebibytes}

@@ -17,6 +17,7 @@ from meshd.client.options.program import (
 from meshd.host.adapters.region_files import read_outline
 from protocols.bounds import WORK_S_MAX
 from protocols.errors import InputError
+from protocols.faults import keyed
 from protocols.jobspec import Limits
 
 RADIUS_KM = 1_000.0
@@ -25,7 +26,7 @@ RADIUS_KM = 1_000.0
 
 def _read_turn_timeout(text: str) -> float:
     if (seconds := parse_seconds(text)) > WORK_S_MAX:
-        raise InputError("usage", f"--turn-timeout is at most {WORK_S_MAX // 86_400} days")
+        raise InputError("usage", keyed(t"<--turn-timeout> is at most {WORK_S_MAX // 86_400} days"))
     return seconds
 
 
@@ -126,10 +127,12 @@ class TurnOptions(NodeOptions):
         """Raise an `InputError` if the place is unknown, or other options need one."""
         if self.region is None:
             if self.radius_km != RADIUS_KM or self.speed_km_h or self.heading_deg:
-                raise InputError("usage", "a radius, speed or heading needs a place for --region")
+                raise InputError(
+                    "usage", keyed(t"a radius, speed or heading needs a place for <--region>")
+                )
             return
         if not self.region:
-            raise InputError("usage", "--region needs a place, such as London")
+            raise InputError("usage", keyed(t"<--region> needs a place, such as London"))
         from meshd.orbits.sky.regions import find_region
 
         place = str(folder / self.region) if (folder / self.region).is_file() else self.region

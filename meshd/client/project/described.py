@@ -1,19 +1,19 @@
 """A standing job, service or model as a command's options or a project's table describe it."""
 
-import re
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from meshd.client.options.groups import assemble, options_of
+from meshd.client.options.groups import assemble, option_of_key, options_of
+from meshd.client.options.naming import naming_options
 from meshd.client.project.file import ProjectFile, ProjectTable, lacking_table
 from meshd.client.project.files import project_files
 from meshd.client.project.keys import WorkKind
 from meshd.client.project.metadata import project_name
 from meshd.client.project.option_keys import GROUPS, as_option
-from protocols.errors import InputError, MeshError
+from protocols.faults import keyed
 
 
 @dataclass(frozen=True)
@@ -27,7 +27,7 @@ class DescribedWork[Group]:
     folder: Path = Path()
     """The folder to which its paths are relative."""
     table: ProjectTable | None = None
-    """The table that describes it, without the keys that a command line has overridden."""
+    """The table that describes it, if there is one."""
 
     @classmethod
     def from_table(
@@ -59,9 +59,8 @@ class DescribedWork[Group]:
         words = program or table.keys.get("program", [])
         if isinstance(words, str):
             words = [words]
-        overridden = {key for key, each in options.items() if each.name in given}
-        keys = {key: value for key, value in table.keys.items() if key not in overridden}
-        own = ProjectTable(kind, name, table.document, keys)
+        overridden = frozenset(key for key, each in options.items() if each.name in given)
+        own = replace(table, overridden=overridden)
         return DescribedWork(name, list(words), assemble(GROUPS[kind], values), file.folder, own)
 
     @property
@@ -72,8 +71,9 @@ class DescribedWork[Group]:
     def lacking_program(self, kind: WorkKind, others: str) -> str:
         """Return the message for work without a command. `others` names what may replace one."""
         if self.table:
-            return f"give `program` a command as a list, {others}"
-        return f"give a command after a double dash, {others}; {lacking_table(kind, self.name)}"
+            return keyed(t"give `program` a command as a list, {others}")
+        lacking = lacking_table(kind, self.name)
+        return keyed(t"give a command after a double dash, {others}; {lacking}")
 
     def files(self, names: list[str], exclude: list[str], warn: Callable[[str], None]) -> list[str]:
         """Return the paths to send. A project sends hidden files only if it names them."""
@@ -81,32 +81,10 @@ class DescribedWork[Group]:
             return names
         return project_files(self.folder, names, exclude, warn, sends_hidden=self.table is None)
 
-    def reworded(self, message: str) -> str:
-        """Return a message about options as one about the keys of the table, if there is one."""
-        if (table := self.table) is None:
-            return message
-        keys = [each.key for each in options_of(GROUPS[table.kind])]
-        option = rf"(?<![\w-])--({'|'.join(map(re.escape, keys))})(?![\w-])"
-        text = message.removeprefix("the job: ")
-        subjects = [key for key in re.findall(option, text) if key in table.keys]
-        subjects += (key for key, value in table.keys.items() if _is_quoted(value, text))
-        if "meshd " not in text:  # The options of an advised command must stay as they are.
-            text = re.sub(option, r"`\1`", text)
-        key = subjects[0] if subjects else ""
-        return table.located(key, text.removeprefix(f"`{key}`: "))
-
     @contextmanager
     def naming_keys(self) -> Iterator[None]:
-        """Reword an error about the work, so that it names the table and the key at fault."""
-        try:
+        """Reword an error about the work, so that it names the option or the table's key."""
+        group = type(self.options)
+        in_table = self.table.naming_keys(option_of_key(group)) if self.table else nullcontext()
+        with naming_options(group), in_table:
             yield
-        except MeshError as error:
-            if isinstance(error, InputError) or error.code in ("unknown-node", "no-candidates"):
-                error.message = "\n".join(map(self.reworded, error.message.split("\n")))
-            raise
-
-
-def _is_quoted(value: Any, message: str) -> bool:
-    """Return whether a message quotes a key's value, or one of its values."""
-    values = value if isinstance(value, list) else [value]
-    return any(repr(str(each)) in message for each in values)

@@ -1,6 +1,7 @@
 """Reads the tables `[tool.meshd.KIND.NAME]` of a pyproject.toml, and checks their keys."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -10,17 +11,21 @@ from typing import Any
 import msgspec
 
 from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
-from meshd.base.intake.key_faults import KeyFault, dotted, fields_of, shape_faults
+from meshd.base.intake.key_faults import dotted, fields_of, shape_faults
 from meshd.base.names import did_you_mean, nearest
 from meshd.client.project.keys import KINDS, ResidentKeys, WorkKind
 from meshd.host.adapters.user_files import read_user_settings
-from protocols.errors import InputError
+from protocols.errors import InputError, MeshError, faults_of, reword
+from protocols.faults import KeyFault, parts_of
 
 PROJECT_FILE = "pyproject.toml"
 """Name of the file that describes a Python project."""
 
 _OWN = ("tool", "meshd")
 """The path of the table that has a table for each kind."""
+
+_SUBJECT_OF_CODE = {"unknown-node": "--on", "bad-requirement": "--with", "no-candidates": ""}
+"""The option, if any, that is at fault in each error which is about a table but has no key."""
 
 
 @dataclass(frozen=True)
@@ -31,6 +36,8 @@ class ProjectTable:
     name: str
     document: ParsedDocument
     keys: dict[str, Any]
+    overridden: frozenset[str] = frozenset()
+    """The keys that the options of a command, or the arguments of a call, have replaced."""
 
     @property
     def place(self) -> tuple[str, ...]:
@@ -41,6 +48,40 @@ class ProjectTable:
         """Return a message that begins with the file, line and path of a key, or of the table."""
         path = dotted((*self.place, key) if key else self.place)
         return self.document.located(self.document.line(path), f"{path}: {message}")
+
+    def error(self, key: str, message: str) -> InputError:
+        """Return the error "bad-project" for a key, with its file, line and path."""
+        fault = KeyFault(self.place, self.located(key, message))
+        return InputError("bad-project", fault.message, faults=[fault])
+
+    @contextmanager
+    def naming_keys(self, options: Mapping[str, str]) -> Iterator[None]:
+        """Reword an error about the work, so that it names the line and the key at fault.
+
+        Args:
+            options: The table's key for each name by which a message may mean it.
+        """
+        try:
+            yield
+        except MeshError as error:
+            if error.faults or isinstance(error, InputError) or error.code in _SUBJECT_OF_CODE:
+                subject = _SUBJECT_OF_CODE.get(error.code, "")
+                error.faults = [self._named(each, subject, options) for each in faults_of(error)]
+                reword(error, ParsedDocument({}).report(error.faults))
+            raise
+
+    def _named(self, fault: KeyFault, subject: str, options: Mapping[str, str]) -> KeyFault:
+        """Return a fault in the table's terms, unless it has them or the table is not its cause."""
+        from meshd.client.options.naming import find_option, reworded
+
+        options = {**options, "command": "program"}
+        meant = (dotted(fault.place) or subject, *parts_of(fault.message)[1::2])
+        keys = (find_option(each, options)[0] for each in meant)
+        key = next((each for each in keys if each in {*self.keys, *self.overridden}), "")
+        if fault.place == self.place or key in self.overridden:
+            return fault
+        text = reworded(fault.message, options, "`{}`").removeprefix(f"`{key}`: ")
+        return KeyFault(self.place, self.located(key, text))
 
     @property
     def warnings(self) -> list[str]:

@@ -7,6 +7,7 @@ from pathlib import Path, PurePosixPath
 from meshd.base.names import some_names
 from meshd.host.jobfiles.named_files import collect_files, expand_wildcards
 from protocols.errors import InputError
+from protocols.faults import KeyFault
 
 
 def project_files(
@@ -36,7 +37,8 @@ def project_files(
     choice = _Choice(folder, names, exclude, sends_hidden=sends_hidden)
     entries, faults = collect_files(folder, tuple(choice.matches), choice.leaves_out)
     if faults:
-        raise InputError("missing-file", "\n".join(faults))
+        placed = (KeyFault(("files",), fault) for fault in faults)
+        raise InputError("missing-file", "\n".join(faults), faults=placed)
     for warning in choice.warnings():
         warn(warning)
     left_out = choice.excluded | choice.hidden

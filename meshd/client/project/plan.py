@@ -12,7 +12,7 @@ from meshd.client.connection import Client
 from meshd.client.project import model_item, resident_item, service_item, standing_item
 from meshd.client.project.item import ItemPlan, Planning, Record
 from meshd.client.project.keys import WorkKind
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError, MeshError, reword
 
 _DAEMON_LOST = ("no-daemon", "daemon-unreachable", "daemon-gone")
 """The codes after which no further item can be checked or ordered."""
@@ -195,8 +195,8 @@ def _collecting(errors: list[MeshError], kind: WorkKind, name: str) -> Iterator[
     try:
         yield
     except MeshError as error:
-        if f"tool.meshd.{kind}.{name}" not in error.message:
-            error.message = f"{kind} {name}: {error.message}"
+        if not any(fault.place[-2:] == (kind, name) for fault in error.faults):
+            reword(error, f"{kind} {name}: {error.message}")
         errors.append(error)
         if error.code in _DAEMON_LOST:
             _raise_all(errors)
@@ -204,7 +204,6 @@ def _collecting(errors: list[MeshError], kind: WorkKind, name: str) -> Iterator[
 
 def _raise_all(errors: list[MeshError]) -> None:
     if errors:
-        first = errors[0]
-        first.message = "\n".join(error.message for error in errors)
-        first.args = (first.message,)
-        raise first
+        reword(errors[0], "\n".join(error.message for error in errors))
+        errors[0].faults = [fault for error in errors for fault in error.faults]
+        raise errors[0]

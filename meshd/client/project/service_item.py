@@ -1,7 +1,6 @@
 """Builds, starts and updates a service from its options, and compares it with its table."""
 
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -12,8 +11,7 @@ from meshd.base.python_version import python_version
 from meshd.base.service_arguments import parse_interval
 from meshd.client.archive_changes import with_archives_opened
 from meshd.client.connection import Client
-from meshd.client.options.groups import option_of_key
-from meshd.client.options.program import job_keys, naming_options, program_keys
+from meshd.client.options.program import job_keys, program_keys
 from meshd.client.options.service import ServiceOptions
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.item import ItemPlan, Planning, Record
@@ -31,7 +29,8 @@ from meshd.client.upload import blob_sizes, upload
 from meshd.host.jobfiles.build import BuiltJob, build
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.read import check_job
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError, MeshError, blaming
+from protocols.faults import keyed
 
 CHECK_S = 15.0
 """Seconds for which a comparison waits for the guardians of a service."""
@@ -43,7 +42,6 @@ class ServiceRequest:
 
     client: Client
     work: DescribedWork[ServiceOptions]
-    keys: dict[str, Any]
     job: BuiltJob
     every_s: float
 
@@ -53,13 +51,13 @@ class ServiceRequest:
     ) -> ServiceRequest:
         """Check a service's options and read its files, or raise an `InputError`."""
         with work.naming_keys():
-            every_s = parse_interval(work.options.every)
+            with blaming("--interval"):
+                every_s = parse_interval(work.options.every)
             keys = _keys(work, warn)
             client.get("/v1/id")  # Fail before reading any files if no daemon is running.
-            with naming_options(keys | {"name": work.name}, option_of_key(ServiceOptions)):
-                job = _build(client, work, keys, warn)
-                turn_spec(job, keys)
-        return cls(client, work, keys, job, every_s)
+            job = _build(client, work, keys, warn)
+            turn_spec(job, keys)
+        return cls(client, work, job, every_s)
 
     def check_start(self) -> Record:
         """Return the `PlannedChanges` of `start`."""
@@ -69,7 +67,7 @@ class ServiceRequest:
     def start(self, state: Content | None, request_ids: Content | None) -> Record:
         """Upload the program, start the service, and return its `ServiceDetail`."""
         work = self.work
-        with self._naming():
+        with self.work.naming_keys():
             upload(self.client, self.job.blobs)
             settings = (self.every_s, work.options.guardians, state, request_ids, work.project)
             return request_service(self.client, work.name, self.job.spec, *settings)
@@ -85,7 +83,7 @@ class ServiceRequest:
 
     def update(self, address: str, wait_s: float) -> Record:
         """Replace the program, all settings and the interval of a running service."""
-        with self._naming():
+        with self.work.naming_keys():
             upload(self.client, self.job.blobs)
             path = service_path(address, "/update")
             return dict(self.client.patient(wait_s).post(path, **self._body, wait_s=wait_s))
@@ -94,7 +92,7 @@ class ServiceRequest:
         self, address: str, every_s: float | None, reset: Collection[str], wait_s: float
     ) -> Record:
         """Replace the program of a running service, and keep the settings that are not `reset`."""
-        with self._naming():
+        with self.work.naming_keys():
             upload(self.client, self.job.blobs)
             return request_update(self.client, address, self.job.spec, every_s, reset, wait_s)
 
@@ -111,16 +109,10 @@ class ServiceRequest:
         return body | {"project": self.work.project}
 
     def _check(self, path: str, **body: Any) -> Record:
-        with self._naming():
+        with self.work.naming_keys():
             sizes = blob_sizes(self.job.blobs)
             answer = self.client.patient(60).post(path, **self._body, **body, blob_sizes=sizes)
         return with_archives_opened(self.client, answer, self.job)
-
-    @contextmanager
-    def _naming(self) -> Iterator[None]:
-        keys = self.keys | {"name": self.work.name}
-        with self.work.naming_keys(), naming_options(keys, option_of_key(ServiceOptions)):
-            yield
 
 
 def plan(planning: Planning, item: ItemPlan, listed: Record | None) -> None:
@@ -196,7 +188,7 @@ def _plan_start(
     path = request.work.options.state
     with request.work.naming_keys():
         if path and not (request.work.folder / path).is_file():
-            raise InputError("missing-file", f"--state names no file: {str(path)!r}")
+            raise InputError("missing-file", keyed(t"<--state> names no file: {str(path)!r}"))
     first = Content.of(request.work.folder / path) if path else None
     request_ids = ids_beside(request.work.folder / path) if path else None
     item.propose(planned, partial(request.start, first, request_ids), is_new=True)
@@ -206,8 +198,9 @@ def _keys(work: DescribedWork[ServiceOptions], warn: Callable[[str], None]) -> d
     """Return the keys of a job file that describe a service's turns."""
     job = work.options.job
     turn = job.turn
-    keys = {"files": [], "image": ""} | job_keys(job) | {"command": work.program}
-    turn.check_region(work.folder)
+    keys: dict[str, Any] = job_keys(job) | {"command": work.program}
+    with blaming("--region"):
+        turn.check_region(work.folder)
     if turn.region is None:
         del keys["placement"]["region"]
     if turn.model:
@@ -215,8 +208,8 @@ def _keys(work: DescribedWork[ServiceOptions], warn: Callable[[str], None]) -> d
     if turn.kind == "command" and work.program:
         keys |= program_keys(work.program, job.container.image, job.program.file, work.folder)
     elif turn.kind == "command" and job.container.image is None:
-        raise InputError("usage", work.lacking_program("service", "or an --image"))
-    return keys | {"files": work.files(keys["files"], job.exclude or [], warn)}
+        raise InputError("usage", work.lacking_program("service", keyed(t"or an <--image>")))
+    return keys | {"files": work.files(keys.get("files", []), job.exclude or [], warn)}
 
 
 def _build(
@@ -227,7 +220,7 @@ def _build(
 ) -> BuiltJob:
     """Build the job of a service's turns, with the wheels of any requirements."""
     packages = work.options.job.packages
-    if keys["image"]:
+    if "image" in keys:
         client.machine.require_installation("image")
     elif work.table and work.program[:1] in (["python"], ["python3"]):
         data = work.table.document.data
@@ -253,11 +246,13 @@ def _build_with_packages(
     from meshd.client.generated_job import check_generated_job
     from meshd.client.requirements import add_requirements
 
-    if keys["image"]:
-        raise InputError("usage", "an --image brings its own packages, so it takes no --with")
+    if "image" in keys:
+        raise InputError(
+            "usage", keyed(t"an <--image> brings its own packages, so it takes no <--with>")
+        )
     if keys["command"][:1] != ["python"]:
-        message = "--with needs a command whose first word is `python`, as in: -- python app.py"
-        raise InputError("usage", message)
+        needs = "a command whose first word is `python`, as in: -- python app.py"
+        raise InputError("usage", keyed(t"<--with> needs {needs}"))
     client.machine.require_installation("requirements")
     built = build(check_generated_job(keys, work.folder, "the job", work.name))
     built.spec["python"] = python_version()

@@ -8,8 +8,7 @@ from typing import Any
 from meshd.base.names import some_names
 from meshd.client.archive_changes import with_archives_opened
 from meshd.client.connection import Client
-from meshd.client.options.groups import option_of_key
-from meshd.client.options.program import job_keys, naming_options, program_keys, time_limit_warnings
+from meshd.client.options.program import job_keys, program_keys, time_limit_warnings
 from meshd.client.options.standing import StandingOptions
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.item import ItemPlan, Planning, Record
@@ -17,6 +16,7 @@ from meshd.client.standing import build_standing, standing_path
 from meshd.client.upload import blob_sizes, upload
 from meshd.host.jobfiles.build import BuiltJob
 from protocols.errors import InputError
+from protocols.faults import keyed
 
 _RESTART = "stop it, and apply again once it has stopped everywhere; its results are kept"
 """The advice for a key that a running job cannot change."""
@@ -28,7 +28,6 @@ class StandingRequest:
 
     client: Client
     work: DescribedWork[StandingOptions]
-    keys: dict[str, Any]
     job: BuiltJob
 
     @classmethod
@@ -43,8 +42,7 @@ class StandingRequest:
                 client.machine.require_installation("image")
             for warning in time_limit_warnings(keys):
                 warn(warning)
-            with naming_options(keys, option_of_key(StandingOptions)):
-                return cls(client, work, keys, build_standing(keys, work.name, work.folder, warn))
+            return cls(client, work, build_standing(keys, work.name, work.folder, warn))
 
     def check(self, *, replace: bool) -> Record:
         """Return the `PlannedChanges` of `order`."""
@@ -62,7 +60,7 @@ class StandingRequest:
         body |= {"name": work.name, "pattern": options.pattern, "nodes": options.nodes}
         body |= {"existing": options.existing, "remove_files": options.remove_files}
         body |= {"project": work.project} if work.project else {}
-        with work.naming_keys(), naming_options(self.keys, option_of_key(StandingOptions)):
+        with work.naming_keys():
             return dict(self.client.post(f"/v1/standing{more}", spec=self.job.spec, **body))
 
 
@@ -113,11 +111,15 @@ def _keys(work: DescribedWork[StandingOptions], warn: Callable[[str], None]) -> 
     options = work.options
     image = options.container.image
     if not work.program and options.model is None and image is None:
-        raise InputError("usage", work.lacking_program("standing", "an --image or a --model"))
+        raise InputError(
+            "usage", work.lacking_program("standing", keyed(t"an <--image> or a <--model>"))
+        )
     if not options.pattern:
-        raise InputError("usage", "name the files to run on with --published, such as 'images/*'")
+        raise InputError(
+            "usage", keyed(t"name the files to run on with <--published>, such as 'images/*'")
+        )
     if not options.nodes:
-        raise InputError("usage", "name the nodes that run it with --on, such as 'sat-*'")
+        raise InputError("usage", keyed(t"name the nodes that run it with <--on>, such as 'sat-*'"))
     keys = job_keys(options)
     if options.model:
         kind = "onnx" if options.model.suffix == ".onnx" else "wasm"

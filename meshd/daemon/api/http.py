@@ -20,7 +20,7 @@ from starlette.types import Receive, Scope, Send
 
 from meshd.daemon.api.json_size import check_json_size
 from meshd.host.adapters.terminal import print_status
-from protocols.errors import MALFORMED, InputError, MeshError, NotFound
+from protocols.errors import MALFORMED, InputError, MeshError, NotFound, message_parts
 
 BODY_BYTES_MAX = 32 << 20
 """Maximum size of a request body. For comparison, a job of 100,000 shards is 10 to 20 MB of JSON.
@@ -265,8 +265,10 @@ def _stream(request: Request, rows: AsyncIterator[Any]) -> StreamingResponse:
 # --- errors ---------------------------------------------------------------------------------------
 
 
-def _error(status: int, code: str, message: str, detail: str = "") -> Response:
-    error = {"code": code, "message": message} | ({"detail": detail} if detail else {})
+def _error(status: int, code: str, message: str, **optional: object) -> Response:
+    error = {"code": code, "message": message} | {
+        key: value for key, value in optional.items() if value
+    }
     body = msgspec.json.encode({"error": error})
     return Response(body, status, media_type="application/json")
 
@@ -275,7 +277,10 @@ async def error_response(request: Request, error: Exception) -> Response:
     """Convert a `MeshError` into a JSON error response with a matching HTTP status."""
     assert isinstance(error, MeshError)
     other = 404 if isinstance(error, NotFound) else 400 if isinstance(error, InputError) else 409
-    return _error(_STATUS.get(error.code, other), error.code, error.message, error.detail)
+    status = _STATUS.get(error.code, other)
+    return _error(
+        status, error.code, error.message, detail=error.detail, parts=message_parts(error)
+    )
 
 
 async def not_found_response(request: Request, error: Exception) -> Response:

@@ -15,7 +15,6 @@ from meshd.base.intake.documents import (
     format_toml,
     parse_toml,
 )
-from meshd.base.intake.key_faults import KeyFault, KeyPath
 from meshd.core.trust.certificates import supersedes
 from meshd.core.trust.operator_keys import KEY_ROW
 from meshd.core.trust.policy import OPERATORS_MAX, Operator, TrustPolicy
@@ -25,6 +24,7 @@ from meshd.host.adapters.identity import verify
 from meshd.host.adapters.user_files import read_user_settings
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import InputError, MeshError, ProtocolError
+from protocols.faults import KeyFault, KeyPath
 from protocols.record import Record
 from protocols.types import NodeId
 

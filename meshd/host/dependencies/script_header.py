@@ -12,9 +12,9 @@ from meshd.base.intake.documents import (
     DocumentError,
     parse_toml,
 )
-from meshd.base.intake.key_faults import KeyFault
 from meshd.host.dependencies.origins import without_credentials
 from protocols.errors import InputError
+from protocols.faults import KeyFault
 
 _PATCHES = range(50)
 """The patch releases that are tried to decide whether a minor version satisfies a requirement."""

@@ -13,6 +13,7 @@ from meshd.base.names import did_you_mean
 from meshd.base.resident_variables import LIBRARY_VARIABLE
 from meshd.host.jobfiles.content import Content
 from protocols.errors import InputError
+from protocols.faults import keyed
 
 
 def check_entry_point(
@@ -50,7 +51,7 @@ def check_entry_point(
     if package == "meshd":
         return []
     if unsent := _unsent_path(module, folder, files, roots):
-        raise InputError("missing-file", f"{text} needs {unsent}: send it with 'files'")
+        raise InputError("missing-file", keyed(t"{text} needs {unsent}: send it with <'files'>"))
     if has_requirements:
         return []
     for path in _paths_of(module, ["src/"]):
@@ -61,8 +62,8 @@ def check_entry_point(
     if not is_sent and (package in sys.modules or find_spec(package)):
         return [f"the module {module} is not sent along, so it must be installed on the nodes"]
     sent = [_module_at(name, roots) for name in files if name.endswith(".py")]
-    message = f"the module {module} is in neither 'files' nor 'requirements'"
-    raise InputError("missing-file", message + did_you_mean(module, sent))
+    message = keyed(t"the module {module} is in neither <'files'> nor <'requirements'>")
+    raise InputError("missing-file", keyed(t"{message}{did_you_mean(module, sent)}"))
 
 
 def import_roots(env: Mapping[str, object]) -> list[str]:
@@ -116,8 +117,8 @@ def _check_source(folder: Path, path: str, function: str, *, needs_async: bool) 
         message = f"{path}, line {found.lineno}: the function gets one argument, its client"
         raise InputError("bad-job", f"{message}; define it as {function}(client)")
     if needs_async and isinstance(found, ast.FunctionDef) and not found.decorator_list:
-        message = f"{path}, line {found.lineno}: 'library' needs an async function"
-        raise InputError("bad-job", f"{message}; define it with `async def`")
+        message = keyed(t"{path}, line {found.lineno}: <'library'> needs an async function")
+        raise InputError("bad-job", keyed(t"{message}; define it with `async def`"))
 
 
 def _takes_one_argument(parameters: ast.arguments) -> bool:
@@ -147,7 +148,9 @@ def _import_warnings(
                 pending += [(path, each) for each in sorted(_imports(tree, own), reverse=True)]
         elif unsent := _unsent_path(name, folder, files, roots):
             seen.update(each for _, each in pending if each.startswith(f"{name}."))
-            yield f"{importer} imports {unsent}, which is not sent along: add it to 'files'"
+            yield keyed(
+                t"{importer} imports {unsent}, which is not sent along: add it to <'files'>"
+            )
 
 
 def _imports(tree: ast.Module, importer: str) -> set[str]:

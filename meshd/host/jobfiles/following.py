@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from meshd.base.intake.key_faults import KeyFault
 from meshd.host.jobfiles.schema import Job, Stage
+from protocols.faults import KeyFault, keyed
 
 
 def repeated_stages(job: Job, order: Iterable[str]) -> list[str]:
@@ -38,8 +38,8 @@ def following_faults(job: Job, order: Iterable[str]) -> Iterator[KeyFault]:
         keys = ["shards", "input", "inputs", "range", "published_on", "partial", "input_bytes"]
         keys += [] if work.outputs_of else ["published"]
         for key in (key for key in keys if getattr(work, key)):
-            reason = "the shards and their inputs follow from 'outputs_of'"
-            yield KeyFault((*place, key), f"{key!r} cannot be set: {reason}")
+            reason = keyed(t"the shards and their inputs follow from <'outputs_of'>")
+            yield KeyFault((*place, key), keyed(t"{key!r:key} cannot be set: {reason}"))
         if isinstance(work.estimate_s, tuple):
             message = "give one estimate for all shards: the number of outputs is not known yet"
             yield KeyFault((*place, "estimate_s"), message)

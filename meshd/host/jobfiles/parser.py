@@ -12,9 +12,10 @@ from meshd.base.intake.documents import (
     parse_toml,
     toml_with_float_texts,
 )
-from meshd.base.intake.key_faults import KeyPath, dotted
+from meshd.base.intake.key_faults import dotted
 from meshd.host.jobfiles.schema import Job, Stage
 from protocols.errors import InputError
+from protocols.faults import KeyPath
 from protocols.jobspec import Limits
 
 DOCUMENT_BYTES_MAX = 8 << 20

@@ -11,6 +11,7 @@ from meshd.base.names import did_you_mean
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.named_files import ListingCache, is_unicode
 from meshd.host.jobfiles.schema import Stage, WorkSpec
+from protocols.faults import keyed
 
 _BESIDE_INPUTS = re.compile(r"in(/(?!([0-9]+|state)(/|\Z)).+)?", re.DOTALL)
 """Pattern of the folder `in` and of the paths in it that are neither an input nor a checkpoint."""
@@ -65,7 +66,7 @@ def program_warnings(work: WorkSpec, folder: Path, listings: ListingCache) -> It
     search_path = str(work.env.get("PATH", environment(folder)["PATH"]))
     unsent = [word for word in _words(work.arguments) if _is_unsent(word, folder, files)]
     for word in unsent:
-        yield f"{word!r} is in the job's folder, but is not sent along: add it to 'files'"
+        yield keyed(t"{word!r} is in the job's folder, but is not sent along: add it to <'files'>")
     if work.image:  # Its programs are not those of this machine.
         return
     folders = search_path.split(os.pathsep)

@@ -9,10 +9,11 @@ from typing import Any
 
 import msgspec
 
-from meshd.base.intake.key_faults import KeyFault, KeyPath, dotted, fields_of
+from meshd.base.intake.key_faults import dotted, fields_of
 from meshd.base.units import parse_bytes, parse_mebibytes, parse_seconds
 from meshd.host.jobfiles.schema import Job, Stage
 from protocols.errors import InputError
+from protocols.faults import KeyFault, KeyPath
 from protocols.jobspec import Limits
 
 _PARSERS: dict[str, Callable[[str], float]] = {

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from meshd.base.intake.documents import (
     ParsedDocument,
 )
-from meshd.base.intake.key_faults import KeyFault, KeyPath, shape_faults
+from meshd.base.intake.key_faults import shape_faults
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_settings
 from meshd.host.jobfiles.following import following_faults
@@ -49,6 +49,7 @@ from protocols.bounds import (
     STAGES_MAX,
 )
 from protocols.errors import InputError
+from protocols.faults import KeyFault, KeyPath, keyed
 from protocols.reservations import reserving
 
 
@@ -145,7 +146,8 @@ def check_job(document: ParsedDocument, folder: Path, source: str, name: str) ->
     if faults or job is None:
         codes = {fault.code or "bad-job-file" for fault in faults}
         code = codes.pop() if len(codes) == 1 else "bad-job-file"
-        raise InputError(code, ParsedDocument(data, document.lines, source).report(faults))
+        message = ParsedDocument(data, document.lines, source).report(faults)
+        raise InputError(code, message, faults=faults)
     return ParsedJob(replace(job, name=job.name or name), folder, patterns, listings=listings)
 
 
@@ -255,7 +257,7 @@ def _source_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
         names = " and ".join(map(repr, sources))
         yield sources[1], f"{names} cannot be combined: give only one of them"
     if work.kind == "command" and work.model:
-        yield "model", "'model' applies only to kinds onnx and wasm, not to a command"
+        yield "model", keyed(t"<'model'> applies only to kinds onnx and wasm, not to a command")
     if work.kind == "command" and not (work.command or work.image):
         yield "command", f"{label} needs 'command', a list of arguments"
     if work.kind == "onnx":
@@ -278,12 +280,13 @@ def _source_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
 def _published_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if not work.published:
         if work.published_on:
-            yield "published_on", "'published_on' needs a pattern in 'published'"
+            yield "published_on", keyed(t"<'published_on'> needs a pattern in <'published'>")
         if work.partial:
-            yield "partial", "'partial' needs a pattern in 'published'"
+            yield "partial", keyed(t"<'partial'> needs a pattern in <'published'>")
         return
     if fault := name_fault(work.published.rstrip("/")):
-        yield "published", f"published: {work.published!r} is not a valid pattern: {fault}"
+        message = keyed(t"<published>: {work.published!r} is not a valid pattern: {fault}")
+        yield "published", message
     if work.shards is not None:
         yield "shards", "'shards' cannot be set: each file that 'published' matches is one shard"
     if isinstance(work.estimate_s, tuple):
@@ -294,9 +297,10 @@ def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if work.wasm and (work.kind, work.model) != ("wasm", work.wasm):
         yield "wasm", "'wasm' already sets the program and its kind: remove 'model' and 'kind'"
     if work.entrypoint is not None and not (work.entrypoint_arguments or work.command):
-        yield "entrypoint", "an empty 'entrypoint' also drops the image's command: give a command"
+        message = keyed(t"an empty <'entrypoint'> also drops the image's command: give a command")
+        yield "entrypoint", message
     if work.env and work.kind == "onnx":
-        yield "env", "'env' applies only to kinds wasm and command"
+        yield "env", keyed(t"<'env'> applies only to kinds wasm and command")
 
 
 def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:

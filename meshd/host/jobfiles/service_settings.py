@@ -1,7 +1,7 @@
-"""Compares the jobs of a service before and after an update, so that no setting is lost unnoticed.
+"""Carries the settings of a service over to its next job, so that an update loses none.
 
 A job consists of its program, which an update replaces, and its settings, which clients carry
-over. Both functions take the JSON form of a `JobSpec`.
+over. Jobs are given in the JSON form of a `JobSpec`.
 """
 
 from collections.abc import Collection
@@ -26,9 +26,6 @@ SETTINGS = (
     *(f"placement.{key}" for key in PlacementSpec.__struct_fields__),
 )
 """The keys of a job that an update keeps unless it sets them."""
-
-_PROGRAM = ("image", "user", "entrypoint", "shm_mb", "environments")
-"""The optional keys that belong to a job's program, beside its files."""
 
 
 def carry_over(old: dict[str, Any], new: dict[str, Any], reset: Collection[str]) -> dict[str, Any]:
@@ -55,22 +52,6 @@ def carry_over(old: dict[str, Any], new: dict[str, Any], reset: Collection[str])
         elif path not in decided:
             merged |= {table: merged.get(table, {}) | {key: value}} if table else {key: value}
     return merged
-
-
-def dropped(old: dict[str, Any], new: dict[str, Any]) -> list[str]:
-    """Name the settings, variables, files and parts of a program that only `old` has."""
-    kept = set(_contents(new))
-    return [each for each in _contents(old) if each not in kept]
-
-
-def _contents(spec: dict[str, Any]) -> list[str]:
-    files = spec.get("files", ())
-    return [
-        *(f"'{key}'" for key in _chosen(spec) if key not in ("env", "limits.reserved_mb")),
-        *(f"'{key}'" for key in _PROGRAM if key in spec),
-        *(f"the variable {name}" for name in spec.get("env", ())),
-        *("its archive of files" if f.get("archive") else f"the file {f['path']}" for f in files),
-    ]
 
 
 def _chosen(spec: dict[str, Any]) -> dict[str, Any]:

@@ -18,7 +18,6 @@ from typing import Any
 from msgspec import UNSET
 
 from meshd.base.distribution import has_runtime
-from meshd.base.intake.key_faults import KeyFault, KeyPath
 from meshd.host.jobfiles.content import Content
 from meshd.host.jobfiles.onnx_weights import inspect_model_file
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
@@ -27,6 +26,7 @@ from meshd.network.files.names import name_fault
 from meshd.scheduler.jobs.coordinator.verification import rule_of
 from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX, TEXT_MAX
 from protocols.errors import MeshError
+from protocols.faults import KeyFault, KeyPath, keyed
 from protocols.jobspec import JobSpec, RegionSpec, ShardSpec, StageSpec
 
 # --- a specification ------------------------------------------------------------------------------
@@ -73,9 +73,9 @@ def setting_faults(job: Job | JobSpec) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each error in the settings that apply to all stages of a job."""
     if isinstance(job.publish, str):
         if fault := _prefix_fault(job.publish.rstrip("/")):
-            yield "publish", f"publish: {job.publish!r} is not a valid prefix: {fault}"
+            yield "publish", keyed(t"<publish>: {job.publish!r} is not a valid prefix: {fault}")
     elif job.publish_copies:
-        yield "publish_copies", "'publish_copies' needs a prefix in 'publish'"
+        yield "publish_copies", keyed(t"<'publish_copies'> needs a prefix in <'publish'>")
     if job.speculate and job.verify != "none":
         yield "speculate", f"'speculate' cannot be combined with verify = {job.verify!r}"
     if job.tolerance and job.verify == "none":
@@ -89,14 +89,16 @@ def setting_faults(job: Job | JobSpec) -> Iterator[tuple[str, str]]:
 def work_faults(work: WorkSpec | JobSpec | StageSpec, verify: str) -> Iterator[tuple[str, str]]:
     """Yield (dotted key, message) for each conflict in the program and limits of one stage."""
     if work.kind in ("onnx", "wasm") and not work.model:
-        yield "model", f"a job of kind {work.kind} needs 'model'"
+        yield "model", keyed(t"a job of kind {work.kind} needs <'model'>")
     if work.image and work.kind != "command":
-        yield "image", "'image' applies only to kind command"
+        yield "image", keyed(t"<'image'> applies only to kind command")
     for key in ("user", "entrypoint", "shm_mb"):
         if getattr(work, key) not in (None, UNSET) and not work.image:
-            yield key, f"{key!r} applies only inside a container image: add 'image', or remove it"
+            advice = keyed(t"add <'image'>, or remove it")
+            yield key, keyed(t"{key!r:key} applies only inside a container image: {advice}")
     if work.network and work.kind != "command":
-        yield "network", "'network' applies only to kind command: other kinds have no network"
+        reason = "other kinds have no network"
+        yield "network", keyed(t"<'network'> applies only to kind command: {reason}")
     limits = work.limits
     if limits.reservation_mb > limits.memory_mb:
         yield "limits.reserved_mb", "limits.reserved_mb cannot exceed limits.memory_mb"

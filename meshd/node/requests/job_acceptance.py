@@ -12,6 +12,7 @@ from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.errors import MeshError
+from protocols.faults import keyed
 from protocols.jobspec import JobSpec
 from protocols.reservations import without_reservations
 from protocols.types import JobId
@@ -61,11 +62,7 @@ def _refusal(context: RequestContext, job: JobId, shown: str, code: str) -> str:
     if code != WITHDRAWN or durability is None:
         return f"the job was refused: {code}"
     view = context.node.scheduler.catalogue.find(job)
-    among = (
-        " among the nodes of its placement.operator"
-        if view and view.row.spec.placement.operator
-        else ""
-    )
+    among = " among the nodes of its operator" if view and view.row.spec.placement.operator else ""
     return (
         f"{shown} was withdrawn before any shard ran, because it did not reach enough of its "
         f"{durability.wanted} guardians{among} in time; see `meshd nodes`, and submit it again"
@@ -118,8 +115,8 @@ def earlier_submission(context: RequestContext, job: JobId, spec: JobSpec) -> Jo
             return view
         if stored == replace(again, placement=replace(again.placement, operator="")):
             message = f"the job with the id {job} may run on the nodes of any operator"
-            advice = f"{ALLOW_ANY} to repeat it, or choose another id"
-            raise MeshError(JOB_EXISTS, f"{message}; {advice}")
+            advice = keyed(t"{ALLOW_ANY} to repeat it, or choose another id")
+            raise MeshError(JOB_EXISTS, keyed(t"{message}; {advice}"))
     if known:
         raise MeshError(JOB_EXISTS, f"a different job has the id {job}; choose another id")
     if context.me in scheduler.sink.origins(job).values() and not scheduler.catalogue.named(job):

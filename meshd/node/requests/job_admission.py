@@ -39,7 +39,8 @@ from meshd.scheduler.placement.constraints import (
 from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.job_keys import beside_faults, check_keys
 from protocols.bounds import SHARDS_MAX
-from protocols.errors import MALFORMED, InputError, MeshError
+from protocols.errors import MALFORMED, InputError, MeshError, faults_of, reword
+from protocols.faults import KeyFault, keyed
 from protocols.features import (
     accelerators_in,
     best_first,
@@ -188,7 +189,10 @@ def check_candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
             with suppress(MeshError):
                 anywhere = replace(spec, placement=replace(spec.placement, operator=""))
                 if _candidates(context, anywhere):
-                    refusal.message += f"; to use the nodes of other operators, {ALLOW_ANY}"
+                    reason = faults_of(refusal)[0].message
+                    text = keyed(t"{reason}; to use the nodes of other operators, {ALLOW_ANY}")
+                    refusal.faults = [KeyFault((), text)]
+                    reword(refusal, text)
         raise
 
 

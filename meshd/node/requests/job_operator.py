@@ -14,11 +14,12 @@ from meshd.core.trust.policy import TrustPolicy
 from meshd.node.requests.context import RequestContext
 from meshd.scheduler.placement.constraints import operator_of
 from protocols.errors import MeshError, NotFound
+from protocols.faults import keyed
 from protocols.features import SHARED
 from protocols.jobspec import ANY_OPERATOR, JobSpec, PlacementSpec
 from protocols.types import NodeId
 
-ALLOW_ANY = f'set placement.operator to "{ANY_OPERATOR}"'
+ALLOW_ANY = keyed(t'set <placement.operator> to "{ANY_OPERATOR}"')
 """The advice for work that needs the nodes of another operator."""
 
 
@@ -53,7 +54,9 @@ def resolve_operator(
         return replace(placement, operator=trusted_operator(name, context.node.trust.policy))
     if placement.spread == "operators":
         return placement
-    check_own_nodes(context, named, f"{ALLOW_ANY} to let the work leave this node's operator")
+    check_own_nodes(
+        context, named, keyed(t"{ALLOW_ANY} to let the work leave this node's operator")
+    )
     return replace(placement, operator=default_operator(context))
 
 
@@ -77,7 +80,7 @@ def check_own_nodes(context: RequestContext, nodes: Iterable[NodeId], advice: st
         node for node in nodes if operator_of(context.node.cluster, node) not in (own, None)
     }:
         names = some_names(sorted(map(context.names.name_of, foreign)))
-        raise MeshError("no-candidates", f"another operator owns {names}; {advice}")
+        raise MeshError("no-candidates", keyed(t"another operator owns {names}; {advice}"))
 
 
 def name_in_placement(context: RequestContext, key: NodeId) -> str:

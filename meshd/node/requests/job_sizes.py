@@ -19,6 +19,7 @@ from meshd.scheduler.placement.constraints import (
 )
 from meshd.scheduler.placement.eligibility import offers_kind
 from protocols.errors import MeshError
+from protocols.faults import keyed
 from protocols.features import NodeMemory, memory_in
 from protocols.jobspec import JobSpec, Limits, StageSpec
 from protocols.record import Beacon
@@ -68,11 +69,11 @@ def check_sizes(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId,
             message += "no node known here that may run it is that large; the largest"
         message += f", {largest.name}, has {_describe(largest.slots, largest.memory.size_mb)}"
         is_narrow = largest.slots < limits.slots
-        key, flag = ("cores", "--slots") if is_narrow else ("memory_mb", "--memory")
-        advice = f"lower limits.{key}, or start a node with more {flag}"
+        key, flag = ("limits.cores", "--slots") if is_narrow else ("limits.memory_mb", "--memory")
+        advice = f"or start a node with more {flag}"
         if names := outdated_names(context, (n for n in beacons if beacons[n].slots)):
             advice += f", or upgrade {names}"
-        raise MeshError("no-candidates", f"{message}; {advice}")
+        raise MeshError("no-candidates", keyed(t"{message}; lower {key:key}, {advice}"))
 
 
 def size_warnings(

@@ -13,13 +13,13 @@ from meshd.base.intake.documents import (
     format_toml,
     parse_toml,
 )
-from meshd.base.intake.key_faults import KeyFault
 from meshd.base.names import did_you_mean
 from meshd.base.units import rate_as_number, rate_key_unit
 from meshd.orbits.sky import parse_time
 from meshd.orbits.sky.places import point_of
 from meshd.scheduler.power.spacecraft import SPACECRAFT
 from protocols.errors import InputError, MeshError
+from protocols.faults import KeyFault
 
 Origin: TypeAlias = Literal["filed", "reported", "ours", "yours"]
 

@@ -188,7 +188,9 @@ class SocketMesh(TableMesh):
         answer = response.json()
         if response.is_error:
             cause = {400: "input", 404: "name"}.get(response.status_code, "state")
-            return RequestRefusal(answer["error"]["code"], answer["error"]["message"], cause)
+            error = answer["error"]
+            parts = tuple(error.get("parts", ())) or msgspec.UNSET
+            return RequestRefusal(error["code"], error["message"], cause, parts)
         return RequestResult(warnings=tuple(answer["warnings"]) if "warnings" in answer else ())
 
 

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from meshd.apps.serving.models.architecture import DecoderConfig, Shapes
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError
+from protocols.faults import keyed
 from protocols.serve import MODEL_STAGES_MAX
 
 BLOCK = 32
@@ -57,10 +58,13 @@ def plan_stages(config: DecoderConfig, bits: int, stages: int | None) -> list[St
     stages = stages or min(count for count in plans if largest[count] <= target)
     if largest[stages] > BLOB_BYTES_MAX:
         fitting = [count for count in plans if largest[count] <= BLOB_BYTES_MAX]
-        hint = "lower --bits, or serve a smaller model" if bits > 4 else "serve a smaller model"
-        hint = f"raise --split to {fitting[0]} or more" if fitting else hint
+        hint = "serve a smaller model"
+        hint = keyed(t"lower <--bits>, or {hint}") if bits > 4 else hint
+        hint = keyed(t"raise <--split> to {fitting[0]} or more") if fitting else hint
         message = f"the largest of {stages} stages has {largest[stages]:,} bytes at {bits} bits"
-        raise InputError("file-too-large", f"{message}; the limit is {BLOB_BYTES_MAX:,}: {hint}")
+        raise InputError(
+            "file-too-large", keyed(t"{message}; the limit is {BLOB_BYTES_MAX:,}: {hint}")
+        )
     return plans[stages]
 
 

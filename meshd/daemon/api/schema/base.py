@@ -23,11 +23,12 @@ announced its shutdown.
 class ApiError(msgspec.Struct):
     """The body of an error response."""
 
-    error: dict[Literal["code", "message", "detail"], str]
+    error: dict[Literal["code", "message", "detail", "parts"], str | list[str]]
     """A stable `code` for programs, and a `message` for people.
 
     Some errors have a `detail`. It is the sequence number in force for "stale-record" and
-    "stale-revocations", and the peer's error code for a link that the peer has refused.
+    "stale-revocations", and the peer's error code for a link that the peer has refused. A
+    message that names keys of a job or options also comes in `parts`, of which every second is one.
     """
 
 
