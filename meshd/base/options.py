@@ -26,6 +26,8 @@ class Option(Argument):
         sets: str = "",
         read: Callable[[Any], Any] = lambda value: value,
         affects: tuple[str, ...] = (),
+        argument: str = "",
+        key_type: Any = None,
         **fields: Any,
     ) -> None:
         own = {key: fields.pop(key) for key in Argument.__dataclass_fields__ if key in fields}
@@ -37,5 +39,9 @@ class Option(Argument):
         """Converts the option's value to that of its key, or raises an `InputError`."""
         self.affects = affects
         """Further keys that follow from the option, and so go by its name in errors."""
+        self.argument = argument or sets.rpartition(".")[2]
+        """The name of the option in a Python call, if it differs from its key in a project."""
+        self.key_type = key_type
+        """The type of its key in a project, if that does not follow from the option's own."""
         self.extra = fields
         """Further arguments for the parser's library, such as `envvar`."""

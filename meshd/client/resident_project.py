@@ -3,17 +3,20 @@
 The function's top-level package travels with its data, under the paths that it has in the project.
 """
 
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from meshd.client.connection import Client
+from meshd.client.options.groups import arguments_of, option_of_key
+from meshd.client.options.naming import reworded
+from meshd.client.options.resident import ResidentRunOptions
+from meshd.client.project.described import DescribedWork
+from meshd.client.project.file import ProjectFile, ProjectTable
 from meshd.client.project.files import project_files
 from meshd.client.project.metadata import dependency_warnings, metadata_file, python_warnings
 from meshd.client.resident_program import Program, as_names, as_paths, build_resident
-from meshd.client.resident_table import ResidentTable, key_of_argument, read_table
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.entry_point import import_roots
 from meshd.host.jobfiles.schema import StrPath
@@ -22,18 +25,20 @@ from protocols.errors import InputError
 SOURCE_FOLDER = "src"
 """The folder that holds the packages of a project with a src layout."""
 
+_KEYS = option_of_key(ResidentRunOptions)
+"""The table's key for each name by which a message or a call may mean it."""
+
 
 @dataclass(frozen=True)
 class ResidentProject:
     """A program's table, with the arguments of a call in place of the keys that they override."""
 
-    table: ResidentTable
+    table: ProjectTable
     folder: Path
     program: Program
     nodes: list[str]
     secrets: dict[str, str | None]
     options: dict[str, Any]
-    overridden: set[str]
 
     @classmethod
     def from_folder(cls, folder: StrPath, name: str, given: Mapping[str, Any]) -> ResidentProject:
@@ -42,17 +47,17 @@ class ResidentProject:
         An argument replaces its key, unless it is None. Variables and secrets are merged by name.
 
         Raises:
-            InputError: "usage", or an error of `read_table`.
+            InputError: "usage", "unreadable-file", or "bad-project" if the table is missing or
+                invalid.
         """
         given = {key: value for key, value in given.items() if value not in (None, {})}
         if "folder" in given:
             raise InputError("usage", "'project' takes no 'folder': paths are relative to it")
-        table = read_table(Path(folder), name)
-        options = table.arguments | given
-        secrets = {each: os.environ.get(each) for each in table.arguments.get("secrets", ())}
-        secrets |= given.get("secrets", {})
-        env = dict(table.arguments.get("env", {}))
-        env = {each: value for each, value in env.items() if each not in secrets}
+        table, described = read_table(Path(folder), name)
+        table = replace(table, overridden=frozenset(_KEYS.get(each, each) for each in given))
+        options = described | given
+        secrets = described.get("secrets", {}) | given.get("secrets", {})
+        env = {each: text for each, text in described.get("env", {}).items() if each not in secrets}
         for variable, value in given.get("env", {}).items():
             if value is not None:  # A secret stays secret, however its value is given.
                 (secrets if variable in secrets else env)[variable] = str(value)
@@ -63,12 +68,10 @@ class ResidentProject:
         options.pop("secrets", None)
         program = options.pop("program", None)
         nodes = as_names(options.pop("on", ()))
-        return cls(table, Path(folder), program, nodes, secrets, options | {"env": env}, set(given))
+        return cls(table, Path(folder), program, nodes, secrets, options | {"env": env})
 
     def build(self, client: Client, nodes: Sequence[str], warn: Callable[[str], None]) -> BuiltJob:
         """Build the version for some names or patterns of nodes, as `build_resident` does."""
-        from meshd.client.options.naming import reworded
-
         if not self.program and not self.options.get("image"):
             message = 'it is missing; write "MODULE:FUNCTION", or a command as a list'
             raise self.table.error("program", message)
@@ -88,17 +91,15 @@ class ResidentProject:
             generated = {root + path: content for path, content in own.items()}
             for warning in self._python_warnings(client, nodes):
                 warn(warning)
-        keys = key_of_argument()
-        table = replace(self.table, overridden=frozenset(map(keys.get, self.overridden)))
-        with table.naming_keys(keys):
+        with self.table.naming_keys(_KEYS):
             options["files"] = project_files(self.folder, names, exclude, warn)
             return build_resident(
                 client,
-                table.name,
+                self.table.name,
                 self.program,
                 nodes,
                 options,
-                lambda warning: warn(reworded(warning, keys, "`{}`")),
+                lambda warning: warn(reworded(warning, _KEYS, "`{}`")),
                 generated,
             )
 
@@ -147,6 +148,23 @@ class ResidentProject:
         has_requirements = bool(self.options.get("requirements"))
         if has_requirements or isinstance(self.program, str):  # A command's Python is on the PATH.
             yield from python_warnings(data, client, nodes, has_requirements=has_requirements)
+
+
+def read_table(folder: Path, name: str) -> tuple[ProjectTable, dict[str, Any]]:
+    """Return a program's table, and its values as the arguments of `Mesh.start_resident`."""
+    file = ProjectFile.from_folder(folder)
+    table = file.table("resident", name)
+    try:
+        with table.naming_keys(_KEYS):
+            arguments = arguments_of(DescribedWork.from_table(file, "resident", name).options)
+    except InputError as error:
+        error.code = "bad-project"
+        raise
+    for variable in arguments.get("secrets", ()):
+        if variable in arguments.get("env", ()):
+            advice = "a secret takes its value from your environment, so remove it here"
+            raise table.error(f"env.{variable}", advice)
+    return table, arguments | {"program": table.keys.get("program")}
 
 
 def _has_code(path: Path) -> bool:

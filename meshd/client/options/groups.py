@@ -1,6 +1,6 @@
 """Lists the options of a group, builds the group from their values, and derives a job's keys."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass
 from functools import reduce
 from itertools import chain
@@ -32,9 +32,14 @@ class GroupOption:
         return self.info.names[0].removeprefix("--").partition("/")[0]
 
     @property
+    def argument(self) -> str:
+        """The name of the option in a Python call."""
+        return self.info.argument or self.key
+
+    @property
     def spellings(self) -> list[str]:
-        """The names by which a message may mean the option: its own, and the keys of a job."""
-        return list(filter(None, (f"--{self.key}", self.info.sets, *self.info.affects)))
+        """The names by which a message may mean the option: its own two, and a job's keys."""
+        return [f"--{self.key}", self.argument, *filter(None, (self.info.sets, *self.info.affects))]
 
 
 def options_of(group: Any) -> Iterator[GroupOption]:
@@ -62,12 +67,22 @@ def values_of(options: Any) -> Iterator[tuple[GroupOption, Any]]:
 
 def keys_of(*groups: Any) -> dict[str, Any]:
     """Return the keys of a job file, in nested tables, that some assembled groups set."""
+    return nested(chain.from_iterable(map(values_of, groups)))
+
+
+def nested(values: Iterable[tuple[GroupOption, Any]]) -> dict[str, Any]:
+    """Return nested tables that have each value at the key which its option sets."""
     keys: dict[str, Any] = {}
-    for option, value in chain.from_iterable(map(values_of, groups)):
+    for option, value in values:
         if option.info.sets:
             *tables, key = option.info.sets.split(".")
             reduce(lambda table, name: table.setdefault(name, {}), tables, keys)[key] = value
     return keys
+
+
+def arguments_of(options: Any) -> dict[str, Any]:
+    """Return the keyword arguments of a Python call that an assembled group stands for."""
+    return {option.argument: value for option, value in values_of(options)}
 
 
 def option_of_key(*groups: Any) -> dict[str, str]:

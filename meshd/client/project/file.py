@@ -13,7 +13,7 @@ import msgspec
 from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
 from meshd.base.intake.key_faults import dotted, fields_of, shape_faults
 from meshd.base.names import did_you_mean, nearest
-from meshd.client.project.keys import KINDS, ResidentKeys, WorkKind
+from meshd.client.project.keys import KINDS, WorkKind
 from meshd.host.adapters.user_files import read_user_settings
 from protocols.errors import InputError, MeshError, faults_of, reword
 from protocols.faults import KeyFault, parts_of
@@ -154,9 +154,9 @@ def lacking_table(kind: WorkKind, name: str) -> str:
 @cache
 def _records() -> dict[WorkKind, type[msgspec.Struct]]:
     """Return the record of each kind's keys. Importing their options would slow every client."""
-    from meshd.client.project.option_keys import GROUPS, keys_record
+    from meshd.client.project.option_keys import keys_record
 
-    return {**{kind: keys_record(kind) for kind in GROUPS}, "resident": ResidentKeys}
+    return {kind: keys_record(kind) for kind in KINDS}
 
 
 @cache
