@@ -34,10 +34,12 @@ from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
     advertised_by,
+    key_refusal,
     refuses_our_work,
+    role_refusal,
 )
 from meshd.scheduler.placement.eligibility import offers_kind
-from meshd.scheduler.placement.job_keys import beside_faults, check_keys
+from meshd.scheduler.placement.job_keys import beside_faults, check_keys, needed_features
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import MALFORMED, InputError, MeshError, faults_of, reword
 from protocols.faults import KeyFault, keyed
@@ -255,9 +257,9 @@ def absence_warnings(context: RequestContext, spec: JobSpec, nodes: list[NodeId]
 def _check_named_nodes(context: RequestContext, spec: JobSpec) -> None:
     """Raise "no-candidates" if a job's sink, or a node that it names, is unfit for that role."""
     cluster = context.node.cluster
-    if spec.sink is not None and (obstacle := cluster.obstacle(spec.sink, Role.SINK)):
-        message = f"the sink {context.names.name_of(spec.sink)}: {obstacle.sentence}"
-        raise MeshError("no-candidates", f"{message}; until then, choose another sink")
+    if spec.sink is not None and (why := role_refusal(cluster, spec.sink, Role.SINK, spec)):
+        message = keyed(t"the sink {context.names.name_of(spec.sink)}: {why}")
+        raise MeshError("no-candidates", keyed(t"{message}; until then, choose another sink"))
     for node in spec.placement.nodes:
         if obstacle := cluster.obstacle(node, Role.JOB_NODE):
             message = f"{context.names.name_of(node)}: {obstacle.sentence}"
@@ -322,18 +324,17 @@ def _allowed_nodes(
     closed = (node for node in refused if is_too_old(node) or refuses_our_work(cluster, node))
     needs_change = not context.node.roll_calls and any(beacons[node].slots for node in closed)
     is_short = len(able_nodes) < copies
-    if len(refused) == len(nodes) or (is_short and (needs_network(spec) or needs_change)):
+    is_choosy = needs_network(spec) or needed_features(spec)
+    if len(refused) == len(nodes) or (is_short and (is_choosy or needs_change)):
         unable = [node for node in nodes if node not in able_nodes]
         if work.image:  # The platform of a node that runs images says most.
             unable.sort(key=lambda n: not image_platforms_in(advertised_by(cluster, n)))
         some = _example_refusal(context, spec, unable, refused)
-        message = (
-            f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
-        )
+        message = f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it"
         more = f", and verify = {spec.verify!r} asks for {copies}" if able_nodes else ""
         if names := outdated_names(context, (n for n in unable if beacons[n].slots)):
             more += f"; upgrade {names}"
-        raise MeshError("no-candidates", message + more)
+        raise MeshError("no-candidates", keyed(t"{message} ({some}){more}"))
     return able_nodes
 
 
@@ -409,12 +410,12 @@ def _example_refusal(
     named = [node for node in unable if node in spec.placement.nodes]
     node = min(named or unable, key=lambda each: each not in refused)
     if node in refused:
-        reason = refused[node]
+        reason = key_refusal(context.node.cluster.directory, node, spec) or refused[node]
     elif node in drained_nodes(context):
         reason = NodeCondition.DRAINED.sentence
     else:
         reason = "it has no slots, or accepts no jobs of other nodes"
-    return f"{context.names.name_of(node)}: {reason}"
+    return keyed(t"{context.names.name_of(node)}: {reason}")
 
 
 def needs_one_accelerator(spec: JobSpec) -> bool:

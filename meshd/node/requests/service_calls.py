@@ -35,12 +35,14 @@ from meshd.node.requests.services import unknown_service
 from meshd.orbits.sky.timescale import format_time
 from meshd.routing.availability import Reachability
 from meshd.scheduler.jobs.ownership import OTHER_OPERATOR
+from meshd.scheduler.placement.constraints import key_refusal
 from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.services.replies import describe_end
 from meshd.scheduler.services.server import check_program_size
 from meshd.scheduler.services.service import Service
 from protocols.bounds import COUNT_MAX, DEADLINE_S_MAX
 from protocols.errors import InputError, MeshError
+from protocols.faults import keyed
 from protocols.features import V12
 from protocols.jobspec import JobSpec
 from protocols.service import (
@@ -290,6 +292,7 @@ def _update(
     admitting = CallContext(context.node, EventClock(context.clock.now()), context.caller, facts)
     every_s = status.every_ns / SECOND if request.every_s is None else request.every_s
     spec, warnings = services.admit_turn(admitting, request.spec, every_s)
+    _check_guardians(context, status, spec)
     call = ServiceCall(0, "update", status.group, request.id, spec=msgpack.encode(spec))
     version = status.version if request.version is None else request.version
     call = replace(call, version=version, every_ns=round(every_s * SECOND))
@@ -307,6 +310,14 @@ def _update(
         raise
     yield release
     return _warned(replace(_report(context, exchange, reply), spec=present.spec), *warnings)
+
+
+def _check_guardians(context: RequestContext, status: ServiceStatus, spec: JobSpec) -> None:
+    """Raise "no-candidates" if a node that manages a service could not decode its new program."""
+    for each in filter(None, (status.leader or status.home, *status.guardians)):
+        if why := key_refusal(context.node.cluster.directory, each.node, spec):
+            name = context.names.name_of(each.node)
+            raise MeshError("no-candidates", keyed(t"{name} manages this service, but {why}"))
 
 
 def _preview(

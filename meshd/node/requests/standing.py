@@ -27,13 +27,14 @@ from meshd.node.requests.job_operator import check_own_nodes
 from meshd.node.requests.job_sizes import check_sizes, estimate_warnings, size_warnings
 from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
-from meshd.scheduler.placement.constraints import advertised_by, image_refusal
+from meshd.scheduler.placement.constraints import advertised_by, image_refusal, role_refusal
 from meshd.scheduler.placement.job_keys import check_keys
 from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
 from meshd.scheduler.standing.origin_rows import StandingJob
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.faults import keyed
 from protocols.features import needs_network, shares_network
 from protocols.jobspec import JobSpec
 from protocols.types import NodeId
@@ -186,14 +187,14 @@ def _check_releases(context: RequestContext, nodes: tuple[NodeId, ...], spec: Jo
             if spec.image
             else ""
         )
-        if obstacle := context.node.cluster.obstacle(node, Role.STANDING_MEMBER):
-            why = f"{obstacle.sentence}; until then, leave it out"
+        if refusal := role_refusal(context.node.cluster, node, Role.STANDING_MEMBER, spec):
+            why = keyed(t"{refusal}; until then, leave it out")
         elif not context.node.cluster.directory.knows(node):
             why = "its presence is not known here"
         elif needs_network(spec) and not shares_network(advertised_by(context.node.cluster, node)):
             why = "it has --sandbox strict, so it gives no program its network"
         if why:
-            message = f"{context.names.name_of(node)} cannot run this standing job: {why}"
+            message = keyed(t"{context.names.name_of(node)} cannot run this standing job: {why}")
             raise MeshError("no-candidates", message)
 
 

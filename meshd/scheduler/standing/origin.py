@@ -47,6 +47,7 @@ from meshd.scheduler.jobs.job_ids import is_tagged, parse_id
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.jobs.timing import FETCH_NS
+from meshd.scheduler.placement.constraints import role_refusal
 from meshd.scheduler.placement.job_keys import key_fault
 from meshd.scheduler.standing.collection import Collection
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF, standing_courier
@@ -324,7 +325,7 @@ class StandingOrigin:
         order = job.row.order
         if job.row.stopped:
             return StandingStop(order.job)
-        if self._cluster.obstacle(node, Role.STANDING_MEMBER):
+        if role_refusal(self._cluster, node, Role.STANDING_MEMBER, order.spec):
             return None
         return replace(order, collected_through=job.members[node].row.collected_through)
 

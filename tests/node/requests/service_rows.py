@@ -12,6 +12,7 @@ from meshd.core.service_calls import CallService
 from meshd.daemon.handlers.services import ServicesApi
 from meshd.node.requests.service_search import ServiceSearch
 from meshd.scheduler.jobs.ownership import Ownership
+from meshd.scheduler.placement import constraints
 from meshd.scheduler.services.guarded.group import ServiceGroup
 from meshd.scheduler.services.guarded.leader import GuardedServices
 from meshd.scheduler.services.server import CallServer
@@ -212,6 +213,13 @@ async def log_of_another_users_service_without_guardians(mesh):
 async def update_for_a_node_that_accepts_no_jobs(mesh):
     await start_without_guardians(mesh)
     return await call(mesh, "update", "b")
+
+
+@row("no-candidates", "a manages this service, but its release of meshd lacks limits.wall_s")
+async def update_with_a_key_that_a_guardian_lacks(mesh):
+    done(await start(mesh, guardians=1))
+    mesh.patch(constraints, "needed_features", lambda _: {"future": "limits.wall_s"})
+    return await call(mesh, "update")
 
 
 @row("disk-full", "no room")

@@ -28,6 +28,7 @@ from meshd.scheduler.jobs.coordinator.store import JobStore, persist_first
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.states import CachedRun, JobRow, JobView, Phase
+from meshd.scheduler.placement.constraints import key_refusal
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.zones.scout import Scout
 from protocols.jobspec import Recall, RunOptions
@@ -166,6 +167,7 @@ class Reuse:
                 return []
             is_able = False
         is_able = is_able and may_recall(self._ownership, job.row, node)
+        is_able = is_able and not key_refusal(self._directory, node, job.row.spec)
         shards = list(state.needed.pop(node))
         room = RECALLS_MAX - job.unfinished[node] if is_able else len(shards)
         effects: list[Effect] = []

@@ -35,7 +35,12 @@ from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import child_id, is_child
 from meshd.scheduler.jobs.replicated_rows import result_rows
 from meshd.scheduler.jobs.states import FILES_UNPASSED, IDLE, FailedRun, Phase
-from meshd.scheduler.placement.constraints import advertised_by, operator_of, regions_of
+from meshd.scheduler.placement.constraints import (
+    advertised_by,
+    operator_of,
+    regions_of,
+    role_refusal,
+)
 from meshd.scheduler.placement.explain import RankedCandidate
 from meshd.scheduler.placement.messenger import Messenger
 from meshd.scheduler.zones.scout import SAMPLED_DISTRICTS, Scout
@@ -292,7 +297,7 @@ class Splitter:
         node = self._cluster.directory.node_at(site)
         if node is None or node not in self._cluster.directory.members:
             return True
-        if self._cluster.obstacle(node, Role.CHILD_HOST):
+        if role_refusal(self._cluster, node, Role.CHILD_HOST, job.row.spec):
             return False
         is_foreign = operator_of(self._cluster, node) != operator_of(self._cluster, self._me)
         if is_foreign and job.row.spec.placement.operator:

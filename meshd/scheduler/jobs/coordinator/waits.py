@@ -20,6 +20,7 @@ from meshd.scheduler.jobs.states import WaitReason
 from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.job_keys import needed_features
 from meshd.scheduler.placement.load_reports import BID_AGE_MAX_NS
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.queue_room import QUEUE_MAX, REFILL_MIN
@@ -168,7 +169,8 @@ class WaitPolicy:
             return job.name, first.stage
         hardware = (work.limits.slots, self._too_small_mb(work.limits), spec.accelerator)
         software = (work.kind, spec.python, tuple(spec.environments or ()), tuple(work.image or ()))
-        return job.sink, spec.placement, needs_network(spec), hardware, software, first.held_by
+        needs = (needs_network(spec), *needed_features(spec))
+        return job.sink, spec.placement, needs, hardware, software, first.held_by
 
     def _too_small_mb(self, limits: Limits) -> int:
         """Return the memory of the largest node that is too small for a shard, or 0 if none is."""

@@ -13,7 +13,7 @@ from meshd.cluster.tolerances import STEADY
 from meshd.routing.router import Router
 from meshd.scheduler.jobs.guardian.guardian_needs import steady_guardians
 from meshd.scheduler.jobs.ownership import Ownership
-from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.constraints import PlacementConstraints, key_refusal
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.replicas import AHEAD_MAX_NS, choose_replicas
 from meshd.scheduler.replication.admission import is_forming
@@ -80,7 +80,7 @@ class Recruitment:
 
     def admits(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a node's presence allows it to be invited, wherever it is at present."""
-        return self._can_guard(node) and not self.is_grounded(definition, node)
+        return self._can_guard(definition.spec, node) and not self.is_grounded(definition, node)
 
     def is_grounded(self, definition: ServiceDefinition, node: NodeId) -> bool:
         """Return whether a service belongs in orbit, and a node is not there."""
@@ -134,13 +134,18 @@ class Recruitment:
             return True
         is_retiring = self._cluster.outages.is_retiring(node, now)
         directory = self._cluster.directory
-        if node != self._me and directory.is_too_old(node):
+        is_outdated = directory.is_too_old(node) or key_refusal(
+            directory, node, group.definition.spec
+        )
+        if node != self._me and is_outdated:
             return True  # It was rolled back, and may answer although it can store no state.
         is_known = node in directory.members or directory.site(node) is not None
         return is_retiring or (is_known and self.is_grounded(group.definition, node))
 
-    def _can_guard(self, node: NodeId) -> bool:
-        return self._cluster.directory.knows(node) and self._ownership.has_say(node, self._me)
+    def _can_guard(self, spec: JobSpec, node: NodeId) -> bool:
+        directory = self._cluster.directory
+        can_decode = directory.knows(node) and not key_refusal(directory, node, spec)
+        return can_decode and self._ownership.has_say(node, self._me)
 
     def _ranked(
         self, spec: JobSpec, taken: Collection[NodeId], ends_at: Instant, now: Instant
@@ -154,7 +159,7 @@ class Recruitment:
             for node in choose_replicas(
                 self._router, self._cluster, self._loads, self._me, taken, ends_at, now
             )
-            if self._can_guard(node) and not self._cluster.obstacle(node, Role.GUARDIAN, now)
+            if self._can_guard(spec, node) and not self._cluster.obstacle(node, Role.GUARDIAN, now)
         )
         if not _is_confined(spec):
             return able
