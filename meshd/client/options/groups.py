@@ -17,7 +17,7 @@ class GroupOption:
     name: str
     """The name of its field, which is also that of the command's parameter."""
     annotation: Any
-    """The field's type, annotated with a `typer.Option`."""
+    """The field's type, annotated with an `Option`."""
     default: Any
 
     @property
