@@ -1,7 +1,6 @@
-"""Backward-compatible encoding of the fields appended to messages after release 0.1.0.
+"""Backward-compatible encoding of the fields appended to messages and stored rows.
 
-Such a field is omitted while it is None, so a message that does not use it has the same bytes as in
-that release.
+Such a field is omitted while it is None, so a message that does not use it keeps its bytes.
 """
 
 from typing import Any, ClassVar

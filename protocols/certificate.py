@@ -2,7 +2,7 @@
 
 An operator is identified by an Ed25519 key, whose id has the same form as a node id. It revokes
 a certificate by publishing a `CertificateRevocation` through gossip, and an access token by
-publishing a `TokenRevocation`. Releases up to 0.6.0 read a list of `Revocations` instead.
+publishing a `TokenRevocation`. Releases up to 0.10.0 also published lists of `Revocations`.
 """
 
 from typing import Annotated, TypeAlias
@@ -103,7 +103,7 @@ class CertificateOffer(msgspec.Struct, frozen=True, array_like=True, tag="cert-o
 class Revocations(LastFieldOptional, frozen=True, tag="revocations"):
     """An operator's certificate revocation list, which is published through gossip.
 
-    Releases up to 0.6.0 enforce only the latest list. Later ones keep the entries of every list.
+    No command publishes one any more, but nodes store and enforce the entries of every list.
     """
 
     serials: Annotated[tuple[Count, ...], Meta(max_length=REVOKED_MAX)]

@@ -159,7 +159,7 @@ class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-re
     log: Annotated[tuple[LogChunk, ...], Meta(max_length=LOG_CHUNKS_MAX)] = ()
     """The next chunks of the shards' standard error."""
     unpassed: Text | None = None
-    """The child's warning that a shard has run without the files of earlier stages, if any."""
+    """Unused. It keeps the later fields in their places."""
     receipts: Annotated[tuple[SignedReceipt | None, ...], Meta(max_length=RECEIPTS_MAX)] | None = (
         None
     )

@@ -215,7 +215,7 @@ class OutputsSettled(LastFieldOptional, frozen=True, tag="outputs-settled"):
     is_kept: bool
     """True if the maker's run was delivered, or False if the files must be withdrawn."""
     lost_sinks: Count | None = None
-    """Number of sinks that the job had lost by then, or None if the sender runs release 0.5.0.
+    """Number of sinks that the job had lost by then. None counts as 0.
 
     A node that knows of more ignores the reply.
     """

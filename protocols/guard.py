@@ -171,7 +171,7 @@ class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     admits: Incarnation | None = None
     """The incarnation of the receiver that may vote and count once it has this state, or `NOBODY`.
 
-    It is None if the sender runs release 0.5.0 or earlier.
+    None admits nobody either.
     """
     successor: Node_ | None = None
     """The member that is to start an election at once, because the leader of a service resigns

@@ -284,7 +284,7 @@ class Offer(LastFieldOptional, frozen=True, tag="offer"):
     verified first.
     """
     options: RunOptions | None = None
-    """Job settings added after release 0.1.0, sent only to nodes that support them; else None."""
+    """The further settings of the run, or None if all have their defaults."""
     user: Name | None = None
     """The user whose share of the slots the shard counts against, or None for the node's owner."""
     sources: Sources | None = None
@@ -471,7 +471,7 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     turn: TurnOutput | None = None
     """The answers and the standard error of a turn, or None unless the offer had `is_turn`."""
     turn_fault: TurnFault | None = None
-    """How a turn's run has failed, or None for any other report, and from release 0.9.0."""
+    """How a turn's run has failed, or None for any other report."""
     blob: Cid_ | None = None
     """The missing or damaged blob that has made the run fail, or None if there is none.
 
@@ -625,7 +625,7 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     It lets the sink recognise a result that another leader of the same job has already announced.
     """
     kind: Kind | None = None
-    """The kind of work that produced the output, or None if the sender runs release 0.1.0."""
+    """The kind of work that produced the output, or None if that is unknown."""
     out_files: OutFiles | None = None
     """The program's other files, which the sink fetches too, or None if they are unknown.
 
@@ -702,7 +702,7 @@ class ShardsKept(LastFieldOptional, frozen=True, array_like=True, tag="shards-ke
     is_in_charge: bool | None = None
     """Whether the node has the job's record as its home or its coordinator.
 
-    It is None in a reply about published outputs, and from release 0.6.0.
+    It is None in a reply about published outputs.
     """
 
     @classmethod

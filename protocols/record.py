@@ -111,8 +111,7 @@ PowerForecast: TypeAlias = Annotated[
 class Condition(msgspec.Struct, frozen=True, array_like=True):
     """A node's measured battery charge, temperature and unfinished work, for placement rules.
 
-    Only users' placement rules read it. Nodes of an earlier release ignore it, and relay it
-    unchanged.
+    Only users' placement rules read it.
     """
 
     charge: Annotated[float, Meta(ge=0, le=1)] | None
@@ -489,8 +488,8 @@ def sign(statement: Statement, signer: Signer) -> Record:
     """Encode a statement and sign it.
 
     An empty `features` field is omitted from a presence, a missing forecast from a beacon, a
-    `passes` of 0 from a suspicion, and the rate from a fast standing link, so that they have the
-    same bytes as in release 0.1.0.
+    `passes` of 0 from a suspicion, and the rate from a fast standing link, so that they keep the
+    bytes of their frozen vectors.
     """
     if isinstance(presence := statement.body, Presence):
         fields = [*map(shortened, msgspec.structs.astuple(presence))]

@@ -63,7 +63,7 @@ class RemoveJobs(LastFieldOptional, frozen=True, tag="remove"):
     jobs: RemovedJobs
     """The identities of the jobs' first attempts."""
     by: Annotated[tuple[Requester, ...], Meta(max_length=REMOVED_AT_ONCE_MAX)] | None = None
-    """The requester of each removal, or None if the sender runs release 0.5.0."""
+    """The requester of each removal, or None if the request names none."""
     outputs: OutputFolders | None = None
     """Folders `PREFIX/JOB` whose published outputs are to be removed, for a holder.
 

@@ -64,7 +64,7 @@ class RunsReport(LastFieldOptional, frozen=True, tag="runs"):
     others: Annotated[tuple[Node_, ...], Meta(max_length=REPORTED_RUNS_MAX)] = ()
     """The other holders of a child job, if the sender is its host."""
     outdated: Annotated[tuple[Node_, ...], Meta(max_length=REPORTED_RUNS_MAX)] | None = None
-    """The nodes in `others` whose release cannot answer, which a far coordinator cannot know."""
+    """Unused. It keeps the later fields in their places."""
 
     @property
     def question(self) -> AskRuns:

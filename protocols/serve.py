@@ -282,10 +282,7 @@ class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"
     summary: ModelSummary | None = None
     """The model's state, which only the answer to a probe has."""
     model: Number | None = None
-    """The model's id.
-
-    Omitted if it is the `id` of `spec`, as it always is in the answer to a probe.
-    """
+    """The model's id, which is omitted if it is the `id` of `spec`."""
     is_retired: bool | None = None
     """Whether `spec` is a replaced version, which takes no new requests."""
 
@@ -440,9 +437,7 @@ class Sampling(msgspec.Struct, frozen=True, array_like=True):
     ] = ()
     """Pairs of a token id and a bias that is added to its logit before sampling."""
     top_k: TokenId = 0
-    """The number of most likely tokens to sample from, or 0 for all. Release 0.2.0 ignores this
-    field and the following ones.
-    """
+    """The number of most likely tokens to sample from, or 0 for all."""
     mask: Annotated[bytes, Meta(max_length=MASK_BYTES_MAX)] = b""
     """The allowed tokens as a zlib-compressed bitmap, lowest bit first, or empty to allow all.
 

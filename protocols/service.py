@@ -68,7 +68,7 @@ EVERY_MIN_S = 0.1
 NEVER_S = 36_525 * 86_400
 """The interval of a service that, after its first turn, takes turns only for requests.
 
-It is a century, the longest interval whose times fit in 64 bits, so earlier releases honour it too.
+It is a century, the longest interval whose times fit in 64 bits.
 """
 
 

@@ -113,7 +113,7 @@ class FileOutcome(msgspec.Struct, frozen=True, array_like=True):
     urgent: bool = False
     """Whether the program has marked the result as urgent."""
     version: Count = 0
-    """The version of the program that made the outcome, or 0 from a node of release 0.4.0."""
+    """The version of the program that made the outcome, or 0 if release 0.4.0 stored it."""
     dated_at: Nanoseconds = 0
     """The mission time of the file's publication, or 0 if that is `published_at`."""
 

@@ -94,7 +94,7 @@ class Segment(LastFieldOptional, frozen=True, array_like=True, tag="segment"):
     target: Target | None = None
     """The service to connect to, which the opener includes until the peer replies; else None."""
     ticket: Number | None = None
-    """The receiver's ticket, which accompanies `target`. Release 0.3.0 has no such field."""
+    """The receiver's ticket, which accompanies `target`."""
 
 
 class Datagram(LastFieldOptional, frozen=True, array_like=True, tag="datagram"):

@@ -44,7 +44,7 @@ def fold(name: str) -> str:
 def site_order(name: str) -> tuple[str, str]:
     """Return the key by which sites are sorted, which decides their indices and the sky's digest.
 
-    Marks only break ties, because daemons of release 0.6.0 sort without them.
+    Marks only break ties, because stored plans and digests were made without them.
     """
     folded = fold(name)
     if folded.isascii():

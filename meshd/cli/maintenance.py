@@ -97,6 +97,6 @@ def _await_restart(client: Client, pid: int, log: StartLog | None) -> None:
 
 def _is_ready(client: Client) -> bool:
     try:
-        return not client.get("/v1/status").get("stopping")  # A rollback may lack the key.
+        return not client.get("/v1/status")["stopping"]
     except MeshError:
         return False

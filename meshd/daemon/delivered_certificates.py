@@ -47,7 +47,7 @@ def with_move(policy: TrustPolicy, home: Path) -> TrustPolicy:
 
 
 async def save_certificates(context: DaemonContext, restart: Callable[[], object]) -> None:
-    """Copy each delivered certificate to a file, which the next start and earlier releases read.
+    """Copy each delivered certificate to a file, which the next start reads.
 
     Args:
         restart: Arranges the daemon's next start, or raises `MeshError`.

@@ -2,7 +2,7 @@
 
 Each update takes effect at a given instant, so that all nodes switch contact plans together. An
 operator either loads the same update into every daemon, with the same instant, or publishes it
-once (`sky_publisher.py`). Gossip also brings single element sets, as release 0.4.0 publishes them.
+once (`sky_publisher.py`). Gossip also brings single element sets that release 0.4.0 has stored.
 An accepted update is written to disk atomically before it is applied, so it survives a restart.
 """
 

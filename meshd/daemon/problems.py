@@ -208,16 +208,14 @@ def clock_mismatch(context: DaemonContext, neighbour: Neighbour) -> Problem | No
     ours = context.node.config.instance
     theirs = neighbour.instance
     name = context.names.name_of(neighbour.node)
-    if ours is None:
+    if ours is None or theirs is None:
         return _clock_error(name, neighbour)
-    advice = f"restart {name} {_flags_for(ours)}"
-    if theirs is None:  # release 0.1.0 does not send its clock settings
-        differs = _clock_error(name, neighbour) is not None
-        advice += ", or else set the clocks of both machines"
-    else:
-        apart_ns = ours.epoch - theirs.epoch + (theirs.anchor - ours.anchor) * ours.speed
-        differs = ours.speed != theirs.speed or abs(apart_ns) > EDGE_NS
-        advice = f"to join its mesh, restart this daemon {_flags_for(theirs)}; or {advice}"
+    apart_ns = ours.epoch - theirs.epoch + (theirs.anchor - ours.anchor) * ours.speed
+    differs = ours.speed != theirs.speed or abs(apart_ns) > EDGE_NS
+    advice = (
+        f"to join its mesh, restart this daemon {_flags_for(theirs)}; "
+        f"or restart {name} {_flags_for(ours)}"
+    )
     message = (
         f"{name} has a different mission clock, {abs(neighbour.ahead_ns) / SECOND:,.0f} s off: "
         "routes and jobs between the two nodes can fail"

@@ -76,7 +76,7 @@ async def test_a_guardian_sends_nobody_to_a_home_that_denies_the_job(
     for message in (*await refusals(b, 1), *await refusals(c, 1)):
         assert "a no longer has" in message
 
-    reply = ShardsKept.of  # Release 0.6.0 does not say whether it is in charge.
+    reply = ShardsKept.of  # Leave open whether the home is in charge, as if it had not answered.
     monkeypatch.setattr(ShardsKept, "of", lambda question, shards, _: reply(question, shards, None))
     retry, _, _ = await refusals(b)
     assert "retry it on a. If the job is unknown there, submit it again" in retry

@@ -204,8 +204,9 @@ def frame_with(sample: Sample, data: bytes, source: Host, to: Host, now: Instant
             now + MINUTE,
             tuple(itertools.starmap(Row, rows.items())),
         )
-        # A member that is not listed as absent concludes that it has lost its disk, and waits.
-        append = AppendRows(JobId(f"odd-{number}"), *state, absent=(to.id,))
+        # A member whose incarnation is not quoted keeps a provisional copy, and waits.
+        admits = to.node and to.node.scheduler.replicator.memory.incarnation
+        append = AppendRows(JobId(f"odd-{number}"), *state, absent=(to.id,), admits=admits)
         kind, data = AppendRows, encode(append)
     if kind is WorkReceipt:
         real, signed = sample.message, SignedReceipt(data, source.sign(receipt.DOMAIN + data))

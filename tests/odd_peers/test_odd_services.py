@@ -149,7 +149,9 @@ def test_no_altered_row_ends_the_guardian_that_takes_over(world, key, read):
             snapshot(service, members, rows | {key: data}), successor=world.host("b").id
         )
         for name in "dcb":
-            send_payload(world, "a", name, SERVICE_GUARD_PORT, encode(append))
+            admits = world.node(name).scheduler.replicator.memory.incarnation
+            admission = replace(append, admits=admits)
+            send_payload(world, "a", name, SERVICE_GUARD_PORT, encode(admission))
         if world.node("b").guarded.find(service):
             world.run_for(5 * SECOND)
             led += any(world.node(name).guarded.led(service) for name in "bcd")

@@ -460,10 +460,7 @@ class ModelControllers:
         controller = self.kept.get(locate.name)
         if controller is not None and locate.is_probe:
             summary = summarize(describe_controller(self._context, controller))
-            # A rival of release 0.10.0 reads the model's id only from the specification.
-            spec = controller.deployment.spec
-            directory = controller.directory_for(node)
-            self._send([(node, replace(directory, spec=spec, summary=summary, model=None))])
+            self._send([(node, replace(controller.directory_for(node), summary=summary))])
         elif controller is not None and self._group_of(controller).is_current:
             now = self._context.clock.now()
             if locate.version in (None, controller.deployment.version_id):

@@ -1,7 +1,7 @@
 """The revocations of certificates, which form a grow-only set.
 
-Each certificate has a statement of its own, so no later statement can undo its revocation. Releases
-up to 0.10.0 also publish one list for each operator, whose entries join the same set.
+Each certificate has a statement of its own, so no later statement can undo its revocation. Nodes
+still store the lists that releases up to 0.10.0 published, whose entries join the same set.
 """
 
 from collections.abc import Collection, Iterable

@@ -1,7 +1,7 @@
 """Makes small blobs durable in SQLite, with one sync per batch instead of two per blob.
 
-Each small blob is also written to its own file, for workers and release 0.1.0 to read. Those files
-are not synced, and are restored from the database after a power failure or when they are damaged.
+Each small blob is also written to its own file, for workers to read. Those files are not synced,
+and are restored from the database after a power failure or when they are damaged.
 """
 
 import errno

@@ -1,7 +1,6 @@
 """The record of the access tokens that an operator has issued, without the tokens themselves.
 
-It has its own file in the operator's folder, because releases up to 0.5.0 drop unknown keys when
-they rewrite the record of certificates.
+It has its own file in the operator's folder, beside the record of certificates.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,7 @@
 """Finds the damaged rows of a store or of its snapshot, and discards them on request.
 
 A row counts as damaged if a daemon has set it aside, or would at its next start: because it does
-not match its checksum, or cannot be decoded. The manifest does not list such rows, since release
-0.6.0 would take a manifest with another field for an altered one.
+not match its checksum, or cannot be decoded. The manifest does not list such rows.
 """
 
 import sqlite3

@@ -248,7 +248,7 @@ def _unlisted_files(
 def _intruders(pattern: str, files: Sequence[MatchedFile]) -> Iterator[str]:
     """Describe the files that others have published in the folder of a job's matching outputs.
 
-    A daemon allows that if it has not heard of the job, or runs release 0.6.0 or earlier.
+    A daemon allows that if it has not heard of the job.
     """
     parsed = [(file, parse_output_name(file.name)) for file in files]
     named = [(file, f"{parts.prefix}/{parts.job}" if parts else "") for file, parts in parsed]

@@ -259,10 +259,10 @@ class PublishedFiles:
         self._removed_outputs = OrderedDict.fromkeys(name for _, name in sorted(removed))
         effects: list[Effect] = []
         for name in [name for name in self._other_holders if self.get(name) is None]:
-            effects += self.set_other_holder(name, None)  # Release 0.4.0 has removed the file.
+            effects += self.set_other_holder(name, None)  # Release 0.4.0 left such rows behind.
         self._foreign.restore(file for _, file in FOREIGN_ROW.read(started.rows))
         for file in [file for file in self._foreign.after(-1) if self.get(file.name) != file]:
-            effects += self._unmark(file.name)  # Release 0.5.0 has removed or replaced the file.
+            effects += self._unmark(file.name)  # Release 0.5.0 left such rows behind.
         for file in self.view():
             self._charge(file)
             self._stamp = self._reported = file.published_at

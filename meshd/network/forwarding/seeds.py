@@ -10,10 +10,7 @@ BOOTSTRAP_ROW = RowKind("bootstrap/", bytes.decode, RowPolicy.DATA)
 """The stored rows that hold the most recently added address of each seed."""
 
 OLDER_ROW = RowKind("bootstrap-older/", bytes.decode, RowPolicy.DATA)
-"""The stored rows that hold the other addresses of each seed, one on each line.
-
-They have rows of their own because releases up to 0.3.0 read a `BOOTSTRAP_ROW` as one address.
-"""
+"""The stored rows that hold the other addresses of each seed, one on each line."""
 
 BOOTSTRAP_MAX = 64
 """Maximum number of configured bootstrap nodes."""

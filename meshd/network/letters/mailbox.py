@@ -94,9 +94,9 @@ class Mailbox:
     Each letter gets a mailbox number when it becomes readable, and the numbers give the reading
     order. A letter that arrives ahead of earlier ones in its stream is held back without a number.
 
-    A stream has a position for each epoch, that is, for each disk that its sender has had. Releases
-    up to 0.5.0 drop the epoch of a letter that they send or store. Such a letter is taken to be
-    from the same disk as its neighbours, which keeps the order across an upgrade or a rollback.
+    A stream has a position for each epoch, that is, for each disk that its sender has had. A letter
+    that a release up to 0.5.0 stored has no epoch. It is taken to be from the same disk as its
+    neighbours, which keeps the order across an upgrade.
     """
 
     def __init__(self, steady: SteadyClock | None = None) -> None:

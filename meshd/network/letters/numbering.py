@@ -3,8 +3,8 @@
 The epoch is a random identity of the sender's disk, like the producer id in Kafka. Numbers are
 comparable only within one epoch, so a sender that has lost its disk starts its streams anew.
 
-Releases up to 0.5.0 ignore the epoch. They acknowledge and discard a letter whose number is not
-above the last one of its stream, so numbers also start from the clock, as TCP's do.
+A disk that is rolled back unnoticed keeps its epoch, and a receiver refuses a number that is not
+above the last one of its stream. Numbers therefore also start from the clock, as TCP's do.
 """
 
 from random import Random

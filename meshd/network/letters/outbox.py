@@ -102,7 +102,7 @@ class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
     ahead_ns: Duration = 0
     """How far mission time was ahead of the steady clock when the letter was posted."""
     is_urgent: bool = False
-    """Whether the letter travels as control traffic. Release 0.9.0 ignores this field."""
+    """Whether the letter travels as control traffic."""
 
     def queues_behind(self, other: PostedLetter) -> bool:
         """Return whether another letter, if it is sent first, delays this one."""

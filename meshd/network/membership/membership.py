@@ -542,7 +542,7 @@ class Membership:
             return None
         is_away = self._cluster.outages.is_away(node, now)
         if is_away and node not in self._verdicts:
-            return None  # its accusers have not heard of the outage, or run an earlier release
+            return None  # its accusers have not heard of the outage
         if accusers and accusers <= suspecting:
             self._accusers[node] = suspecting
             return "gone"

@@ -365,7 +365,7 @@ class CertificateRenewals:
         self._trust.use_certificate(sealed)
         effects: list[Effect] = [Note("certificate-renewed", {"node": self._me})]
         outages = self._cluster.outages
-        if outages.pending(self._me, now):  # Release 0.4.0 checks the schedule's own certificate.
+        if outages.pending(self._me, now):  # The key of its old certificate may be retired.
             schedule = replace(outages.schedules[self._me], certificate=sealed)
             effects.append(Publish(schedule, SCHEDULE_TTL_NS))
         return effects

@@ -58,9 +58,6 @@ def remove(
     if away := search.names_of(left.difference(caller.replies_to(call))):
         warnings.append(f"no answer from {away}, where {status.name} is removed once in reach")
     if refusing := search.names_of(left.intersection(caller.replies_to(call))):
-        warnings.append(
-            f"{status.name} still takes space at {refusing}; its removal is retried, but a daemon "
-            "of an earlier release may refuse it until it is upgraded"
-        )
+        warnings.append(f"{status.name} still takes space at {refusing}; its removal is retried")
     address = address_of(context, status)
     return ServiceReported(status, address, status.turn, status.state, warnings=tuple(warnings))

@@ -301,7 +301,7 @@ def sky_from_folder(folder: HypatiaFolder, stations: Sequence[GroundStation] = (
     """
     own = {fold(station.name) for station in folder.stations}
     more = [station for station in stations if fold(station.name) not in own]
-    # Neighbours compare digests, so this text must match release 0.1.0's, including "Wiring".
+    # Neighbours compare digests, so this text must never change, including "Wiring".
     links = ", ".join(f"{f.name}={getattr(folder.wiring, f.name)!r}" for f in fields(FixedLinks))
     wiring_digest = hashlib.sha256(f"Wiring({links})".encode()).hexdigest()
     content = f"catalog {folder.catalog.digest}\nwiring {wiring_digest}\n"

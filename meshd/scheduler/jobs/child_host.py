@@ -29,7 +29,7 @@ from meshd.scheduler.jobs.coordinator.split import (
 from meshd.scheduler.jobs.job_ids import is_child
 from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
 from meshd.scheduler.jobs.sink.sink import Sink
-from meshd.scheduler.jobs.states import FILES_UNPASSED, JobRow, Phase, job_specs, read_job_row
+from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
 from meshd.scheduler.jobs.timing import FETCH_NS, earliest
 from meshd.scheduler.placement.messenger import Messenger
 from protocols.appended import shortened
@@ -268,13 +268,12 @@ class ChildHost:
         log = _log_since(job, poll.log_first)
         is_all = poll.first + len(outcomes) >= len(child.outcomes)
         is_all = is_all and (not log or log[-1].number + 1 == job.log.count)
-        unpassed = (job.row.run_warnings or {}).get(FILES_UNPASSED)
         code = _end_code(child, job) * is_all
         receipts = tuple(_receipt_of(job, each) for each in outcomes if poll.wants_receipts) or None
         counts = tuple(line.failures for line in job.log.since(poll.log_first)[: len(log)])
         failures = counts if any(counts) else None
         report = ChildReport(
-            poll.child, code, poll.first, outcomes, log, unpassed, receipts, child.taken, failures
+            poll.child, code, poll.first, outcomes, log, None, receipts, child.taken, failures
         )
         outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
         push = self._messenger.push_stored

@@ -142,7 +142,7 @@ def job_to_rows(job: LedJob) -> dict[str, bytes]:
 def without_backups(row: JobRow, shards: Sequence[ShardRow]) -> tuple[JobRow, Sequence[ShardRow]]:
     """Return a job's rows without its backup copies, which only their coordinator may know.
 
-    Release 0.4.0 would take them for votes. A copy that made a result replaces its shard's row.
+    A new leader would take them for votes. A copy that made a result replaces its shard's row.
     """
     if row.spec.verify != "none" or not row.copies:
         return row, shards

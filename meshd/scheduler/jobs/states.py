@@ -47,7 +47,7 @@ RESTORED = "restored"
 """The code of a job whose status is "unknown" because its node was restored from a backup."""
 
 FILES_UNPASSED = "files-unpassed"
-"""The kind of the warning that a shard has run without the files of earlier stages."""
+"""The kind of a warning of 0.10.0: a shard has run without the files of earlier stages."""
 
 NO_SECOND_HOLDER = "no-second-holder"
 """The code of a run whose outputs are to have a second copy, which no node keeps."""
@@ -158,7 +158,7 @@ class JobRow(LastFieldOptional, frozen=True):
     input_names: tuple[str, ...] | None = None
     """The name of each shard's input file for display, or None if the client gave none.
 
-    The names are not part of `spec`, because nodes of earlier releases would reject such a job.
+    The names are not part of `spec`, because a node rejects a job with an unknown field.
     """
     retry_of: Job_ | None = None
     """The id of the job's first attempt if this is a later one (see `attempts`), or None."""
@@ -473,10 +473,10 @@ job_specs: msgspec.msgpack.Decoder[JobSpec] = msgspec.msgpack.Decoder(JobSpec)
 
 
 def encode_job_row(row: JobRow) -> bytes:
-    """Encode a job row with its reservations beside its job, so that release 0.4.0 can read it."""
+    """Encode a job row in its stored form, which has reservations and `reuse` beside the job."""
     reserved = reservations_of(row.spec)
     plain = msgspec.structs.replace(row, spec=without_reservations(row.spec), reserved=reserved)
-    if row.spec.reuse:  # A leader of an earlier release ignores it, and runs every shard.
+    if row.spec.reuse:
         spec = msgspec.structs.replace(plain.spec, reuse=msgspec.UNSET)
         plain = msgspec.structs.replace(plain, spec=spec, reuse=row.spec.reuse)
     return msgspec.msgpack.encode(shortened(plain))

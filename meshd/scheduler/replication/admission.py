@@ -7,9 +7,6 @@ It stores what a leader sends, but that copy is provisional until an append quot
 A leader quotes an incarnation that was heard before the job existed, or after it has committed a
 state that it wrote after hearing it. That commit proves that the leader had not been deposed, so
 its state covers all that the node can have forgotten.
-
-Release 0.5.0 knows no quotes. It readmits a member by listing it as absent, and that weaker rule
-applies whenever the leader or the follower runs that release.
 """
 
 from collections.abc import Mapping
@@ -38,16 +35,10 @@ class GuardianAdmission:
 
     # --- a follower without a record --------------------------------------------------------------
 
-    def must_refuse(self, append: AppendRows) -> bool:
-        """Return whether a leader that quotes no incarnations would count a provisional copy."""
-        voters = (*append.members, *append.before)
-        is_counted = self.me in voters and self.me not in (append.absent or ())
-        return append.admits is None and is_counted
-
     def is_admitted_by(self, append: AppendRows, state: HardState) -> bool:
-        """Return whether an append that was not refused admits this node, which now has `state`."""
+        """Return whether an append admits this node, which now has `state`."""
         has_state = state.held >= (append.term, append.version)
-        return has_state and append.admits in (None, self.incarnation)
+        return has_state and append.admits == self.incarnation
 
     # --- the leader -------------------------------------------------------------------------------
 

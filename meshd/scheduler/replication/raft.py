@@ -551,12 +551,6 @@ class RaftNode:
         if not self.register.is_starved:
             self._candidacy = None
             self.election_at = now + self.election_timeout_ns(now)
-        if state.acknowledged is None and self.admission.must_refuse(append):
-            if state.is_provisional:
-                self._forget(output)
-            self.hard_state = replace(self.hard_state, ends_at=append.ends_at)
-            output.messages.append((source, self._append_reply()))
-            return
         lacks_base = self._store(source, append, output)
         state = self.hard_state
         if state.is_provisional and (

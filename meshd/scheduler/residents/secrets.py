@@ -110,7 +110,7 @@ def overwrite_copies(data: bytearray | mmap, values: Collection[str]) -> bool:
 
 
 def masked_report(report: ResidentReport, values: Collection[str]) -> ResidentReport:
-    """Return a report whose texts are masked, which a node of release 0.9.0 does not do itself."""
+    """Return a report whose texts are masked. Its node may not know yet that a value is secret."""
     return replace(
         report,
         error=mask_output(report.error, values)[:ERROR_CHARS_MAX],

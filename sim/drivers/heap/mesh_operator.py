@@ -151,7 +151,7 @@ class MeshOperator:
     def _publish_stale(self, authority: NodeId) -> None:
         """Revoke from a copy of the folder that knows no other revocation, and whose list wins.
 
-        That happens at a node which is out of contact, or with the command of release 0.6.0.
+        That happens at a node which is out of contact.
         """
         for host in self._trusted_hosts()[-1:]:
             self._world.inject(host, RecordsLoaded(self._sign(authority, [SPARE], NOTHING_KNOWN)))
@@ -172,7 +172,7 @@ class MeshOperator:
 
 
 def merged_list(own: list[CertificateRevocation], known: KnownRevocations) -> Revocations:
-    """Return the list that the command of release 0.10.0 publishes beside its statements."""
+    """Return a list like those of release 0.10.0, which nodes still store and must merge."""
 
     def widest(entry: RevokedSerial) -> RevokedSerial:
         unnamed = RevokedSerial(entry.serial)

@@ -213,8 +213,6 @@ def test_a_base_model_gets_one_bos_token(tokenizer: dict, tmp_path: Path) -> Non
     vocabulary, _ = vocabulary_of(tmp_path, tokenizer=tokenizer, tokenizer_config=settings)
     tokens = ChatText(vocabulary).encode(HELLO).tokens
     assert tokens[0] == 1 and 1 not in tokens[1:]
-    known_to_0_2_0 = Vocabulary(vocabulary.tokenizer, vocabulary.template, vocabulary.variables, ())
-    assert ChatText(known_to_0_2_0).encode(HELLO).tokens == tokens
 
 
 def test_defaults_are_stored_or_named_as_not_applied(tmp_path: Path) -> None:

@@ -116,7 +116,7 @@ def test_a_client_is_told_that_a_stream_is_past_its_letter() -> None:
 
 
 def test_numbers_follow_a_clock_that_was_behind_and_has_been_corrected() -> None:
-    """A receiver of release 0.5.0 would discard numbers below those of the lost disk."""
+    """After an undeclared rollback, a receiver would refuse numbers below the lost ones."""
     a = LetterNode(A)
     a.restart(T0 + HOUR)
     (lost,) = a.post("x", T0 + HOUR, "s")

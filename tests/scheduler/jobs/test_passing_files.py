@@ -117,14 +117,14 @@ def test_the_files_that_a_model_cannot_read_need_not_agree():
     assert finish_copies(harness, "ab").outputs[0] == (OUT, None)
 
 
-def test_a_run_fails_if_an_earlier_leader_has_accepted_its_input_without_the_files():
+def test_a_copy_that_reports_no_files_does_not_confirm_those_of_another():
     harness = CoordinatorHarness()
     harness.submit(shards=CHAIN, verify="dup")
     job = harness.coordinator.store.jobs[J]
-    for number in job.copies[0]:
-        finish(harness, number, out_files=None)
-    finish(harness, 1)
-    assert (harness.row(1).failures, harness.row(1).code) == (1, "upstream-missing")
+    first, second = job.copies[0]
+    finish(harness, first, out_files=None)
+    finish(harness, second)
+    assert 0 not in job.outputs and len(job.copies[0]) == 3
 
 
 def fail_to_fetch_files(harness, code, report):

@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from meshd.scheduler.jobs.coordinator import splitter
 from meshd.scheduler.jobs.coordinator.leases import Leases
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.replicated_rows import warning_row
@@ -12,7 +11,7 @@ from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, ShardSpec, StageSpec
 from protocols.types import SECOND
 from sim.engine.modelled_shards import task_command
-from tests.scheduler.zones.zone_worlds import ONE_RING, hosts_of, mesh, run_until, status
+from tests.scheduler.zones.zone_worlds import run_until, status
 from tests.sim.sample_worlds import cabled
 
 SHARDS = (
@@ -29,8 +28,7 @@ PIPELINE = JobSpec("job", "wasm", SHARDS, model=cid_of(MODULE), stages=STAGES)
 
 @pytest.fixture(autouse=True)
 def nodes_run_wasm(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("sim.sample_worlds", "scheduler.zones.zone_worlds"):
-        monkeypatch.setattr(f"tests.{module}.WORKER", WorkPolicy(1, kinds=("wasm",)))
+    monkeypatch.setattr("tests.sim.sample_worlds.WORKER", WorkPolicy(1, kinds=("wasm",)))
 
 
 @pytest.fixture(autouse=True)
@@ -61,16 +59,5 @@ def test_a_warning_survives_a_takeover_before_the_first_result() -> None:
     world.run_for(SECOND)
     assert status(world, job) == "running"
     world.destroy("a")
-    run_until(world, lambda: status(world, job) == "completed")
-    assert "shard 1 ran without" in world.job(job).row.run_warnings[FILES_UNPASSED]
-
-
-@pytest.mark.long
-def test_the_warning_of_a_child_job_reaches_its_parent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(splitter, "_is_stranded", lambda _: True)
-    world, names = mesh(ONE_RING)
-    world.store(names[0], MODULE)
-    job = world.submit(names[0], PIPELINE)
-    run_until(world, lambda: hosts_of(world))
     run_until(world, lambda: status(world, job) == "completed")
     assert "shard 1 ran without" in world.job(job).row.run_warnings[FILES_UNPASSED]

@@ -9,8 +9,8 @@ from meshd.scheduler.replication.admission import GuardianAdmission, is_forming
 from meshd.scheduler.replication.leader import FollowerProgress, LeaderState
 from meshd.scheduler.replication.raft import HEAD_KEY, RaftNode
 from meshd.scheduler.replication.register import Register
-from meshd.scheduler.replication.state import HardState, PartialState
-from protocols.guard import TERM_MAX
+from meshd.scheduler.replication.state import HardState, PartialState, RaftOutput
+from protocols.guard import TERM_MAX, AppendReply, AppendRows
 from tests.mutants.acceptance import blank_guardian_votes
 from tests.mutants.registry import planted
 from tests.mutants.replication import minority_commits
@@ -18,11 +18,19 @@ from tests.scheduler.replication.raft_member import SEALED_KEY
 
 
 def old_rule(original):
-    """Drop the fields that release 0.5.0 lacks, so that every node falls back to its rule."""
+    """Admit by a weaker rule: a leader lists a member without a record as absent."""
 
     def on_message(self, source, message, now):
-        unknown = {name: None for name in ("admits", "applicant") if hasattr(message, name)}
-        return original(self, source, replace(message, **unknown), now)
+        if isinstance(message, AppendReply):
+            message = replace(message, applicant=None)
+        elif isinstance(message, AppendRows) and message.term >= self.hard_state.term:
+            is_voter = self.me in (*message.members, *message.before)
+            is_counted = is_voter and self.me not in (message.absent or ())
+            if is_counted and self.hard_state.acknowledged is None:
+                self._follow(source, message.term, now)
+                return RaftOutput(messages=[(source, self._append_reply())])
+            message = replace(message, admits=self.config.incarnation)
+        return original(self, source, message, now)
 
     return on_message
 

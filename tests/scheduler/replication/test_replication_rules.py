@@ -9,7 +9,7 @@ import pytest
 
 from meshd.scheduler.replication.state import END_KEY, NO_STATE, StateVersion
 from protocols.bounds import ROW_BYTES_MAX
-from protocols.guard import NOBODY, AppendReply, AppendRows, Members, RequestVote, Row
+from protocols.guard import NOBODY, AppendReply, AppendRows, RequestVote, Row
 from tests.scheduler.replication.raft_member import (
     HELD,
     JOB,
@@ -228,10 +228,11 @@ def test_a_proof_of_absence_does_not_erase_what_a_member_acknowledged() -> None:
     assert not a.grants("c", 3, held=(2, 4))
 
 
-def test_a_member_that_has_lost_its_record_acknowledges_nothing() -> None:
+def test_a_member_that_has_lost_its_record_asks_for_admission() -> None:
     a = wiped()
-    assert acknowledged(a.receive("b", append(*HELD))) == [NO_STATE]
-    assert acknowledged(a.receive("b", append(*HELD, absent=nodes("a")))) == [HELD]
+    for absent in (None, nodes("a")):
+        (reply,) = sent(a.receive("b", append(*HELD, absent=absent)), AppendReply)
+        assert reply.applicant is not None and not a.grants("c", 3)
 
 
 def test_a_lost_member_is_readmitted_only_after_a_newer_commit_without_it() -> None:
@@ -242,13 +243,11 @@ def test_a_lost_member_is_readmitted_only_after_a_newer_commit_without_it() -> N
     assert [message.absent for message in sent(output, AppendRows, to="c")] == [("c",)]
 
 
-@pytest.mark.parametrize(("absent", "held"), [(None, NO_STATE), (nodes("a"), HELD)])
-def test_an_old_member_that_has_lost_its_record_acknowledges_no_joint_state(
-    absent: Members | None, held: StateVersion
-) -> None:
-    """Its acknowledgement would count towards the majority of the old members."""
-    joint = append(*HELD, before=nodes("abc"), members=nodes("bde"), absent=absent)
-    assert acknowledged(wiped().receive("b", joint)) == [held]
+def test_an_old_member_that_has_lost_its_record_acknowledges_no_joint_state() -> None:
+    """Without the request for admission, it would count towards the majority of the old members."""
+    joint = append(*HELD, before=nodes("abc"), members=nodes("bde"))
+    (reply,) = sent(wiped().receive("b", joint), AppendReply)
+    assert reply.applicant is not None
 
 
 def test_a_provisional_copy_gives_no_vote_until_its_incarnation_is_quoted() -> None:
@@ -260,13 +259,6 @@ def test_a_provisional_copy_gives_no_vote_until_its_incarnation_is_quoted() -> N
     a.receive("b", append(*HELD, admits=2))
     a.restart()
     assert a.grants("c", 3)
-
-
-def test_a_leader_of_an_earlier_release_is_not_told_of_a_provisional_copy() -> None:
-    """It would count the copy, because it ignores the request for admission."""
-    a = wiped()
-    a.receive("b", append(*HELD, admits=NOBODY))
-    assert acknowledged(a.receive("c", append(3, 6))) == [NO_STATE]
 
 
 def test_a_restarted_leader_whose_group_had_formed_admits_no_wiped_majority() -> None:

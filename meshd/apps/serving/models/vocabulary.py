@@ -120,22 +120,20 @@ def read_vocabulary(folder: Path, size: int | None = None) -> tuple[Vocabulary, 
     stop_tokens = _stop_tokens(text, generation, config)
     stop_tokens.append(tokenizer.token_to_id(specials.get("eos_token", "")))
     stop_texts = [stop for stop in _as_list(generation.stop_strings) if stop]
-    start_tokens = _start_tokens(tokenizer, specials, settings)
     if not templates:
         warnings.append(
             "the model has no chat template, so it is prompted with plain User:/Assistant: text"
         )
         stop_texts += ["\nUser:", "\nAssistant:"]
-    plain = "{{ bos_token }}" * bool(start_tokens) + PLAIN_TEMPLATE  # 0.2.0 lacks `start_tokens`.
     vocabulary = Vocabulary(
         tokenizer=text,
-        template=templates.get("default", plain),
+        template=templates.get("default", PLAIN_TEMPLATE),
         variables=specials,
         stop_tokens=tuple(dict.fromkeys(t for t in stop_tokens if isinstance(t, int) and t >= 0)),
         stop_texts=tuple(stop_texts),
         tool_template=templates.get("tool_use", ""),
         is_base=not templates,
-        start_tokens=start_tokens,
+        start_tokens=_start_tokens(tokenizer, specials, settings),
         defaults=generation.defaults(),
         size=size or 0,
     )

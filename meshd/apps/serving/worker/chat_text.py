@@ -98,8 +98,8 @@ class ChatText:
             {key: value for key, value in message.items() if value is not None}
             for message in messages
         ]
-        if self.vocabulary.is_base:
-            values["bos_token"] = ""  # `encode_text` adds it as a token.
+        if self.vocabulary.is_base:  # Stored templates name the token that `encode_text` adds.
+            values["bos_token"] = ""
         try:
             return (self._template if tools is None else self._tool_template).render(values)
         except _TEMPLATE_FAULTS as error:

@@ -101,7 +101,7 @@ class KnownNode(msgspec.Struct):
     accelerators: list[str]
     """The ONNX execution providers that the node offers, such as `cuda`."""
     features: list[str]
-    """Feature flags for everything that the node supports beyond release 0.1.0."""
+    """Feature flags, which show the node's release and what its machine offers."""
     me: bool
     """Whether this is the node that answered the request."""
     reachable: bool

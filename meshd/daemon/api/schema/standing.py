@@ -153,7 +153,7 @@ class StandingResult(msgspec.Struct):
     arrived_at: str
     """Time at which the result was complete on this daemon."""
     version: int | None
-    """The version of the program that made the result; null if its node runs release 0.4.0."""
+    """The version of the program that made the result; null if release 0.4.0 stored it."""
 
 
 class AbsentNode(msgspec.Struct):

@@ -261,7 +261,7 @@ def _clear(folder: str, kept: dict[str, Any], spared: Container[str] = ()) -> No
 def is_program(path: Path) -> bool:
     """Return whether a file starts like a script or binary that the kernel can execute.
 
-    The content decides because jobs carry no file modes, which release 0.1.0 would reject.
+    The content decides because jobs carry no file modes.
     """
     with path.open("rb", buffering=0) as file:
         return file.read(4).startswith(_PROGRAM_HEADS)

@@ -514,9 +514,7 @@ class LeaseGrants:
             if (answer := self._on_return(job, node, claim, now)) is not None:
                 return answer
             is_orphan = row.phase is Phase.WAITING and shard in job.claims.awaited and not job.split
-            # A leader of an earlier release makes pipelines even in a job that reuses outputs.
-            is_stranded = isinstance(claim, Leased) and claim.unfed and shard not in job.gangs
-            if is_orphan and not is_stranded and node not in stages.refused(job, shard):
+            if is_orphan and node not in stages.refused(job, shard):
                 may_adopt = job.allows(JobEvent.LEASE_GRANTED) and self._may_hold(job, shard, node)
                 return self.adopt(job, claim, node, now) if may_adopt else []
         return self.messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from meshd.cluster.blob_traffic import total_traffic
 from meshd.core import Effect, ReportJob
-from meshd.core.files import UPSTREAM_MISSING
 from meshd.core.storage import DAMAGED
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator import offers, verification
@@ -154,11 +153,11 @@ class Leases:
             return self.setbacks.on_failed(
                 job, number, finished.code, finished.message, now, finished.wall_ns, finished.blob
             )
-        if not row.reused and offers.has_unconfirmed_files(job, number):
-            message = "it ran without the files of earlier stages"  # Release 0.10.0 stored those.
-            return self.setbacks.on_failed(job, number, UPSTREAM_MISSING, message, now)
         if row.reused and not _is_recalled_output(row, finished):
             return self.grants.reclaim(job, number, "hash-mismatch", now)
+        out_files = finished.out_files
+        if job.is_verified and not row.reused and offers.uses_files(job, number):
+            out_files = out_files or ()  # None would agree with the files of any other copy.
         row = row.to(
             Phase.FINISHED,
             code="",
@@ -167,7 +166,7 @@ class Leases:
             wall_ns=finished.wall_ns,
             receipt=None if row.reused else finished.receipt,
             sketch=finished.sketch,
-            out_files=finished.out_files,
+            out_files=out_files,
             urgent=finished.urgent or None,
         )
         job.put(number, row)

@@ -188,13 +188,6 @@ def passed_files(job: ActiveJob, number: int, first: int = 0) -> Passed | None:
     return tuple(passed.values()) or None
 
 
-def has_unconfirmed_files(job: ActiveJob, number: int) -> bool:
-    """Return whether a row needs files on which the voters have not agreed."""
-    taken = job.spec_of(number).takes if job.is_verified and uses_files(job, number) else ()
-    unconfirmed = (i for i in taken if (row := job.result_of(i)) and row.out_files is None)
-    return any(uses_files(job, shard) for shard in unconfirmed)
-
-
 def uses_files(job: ActiveJob, number: int) -> bool:
     """Return whether a row's program can read and leave files, which a model cannot."""
     return job.row.spec.work(job.spec_of(number)).kind != "onnx"

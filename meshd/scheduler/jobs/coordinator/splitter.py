@@ -34,7 +34,7 @@ from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import child_id, is_child
 from meshd.scheduler.jobs.replicated_rows import result_rows
-from meshd.scheduler.jobs.states import FILES_UNPASSED, IDLE, FailedRun, Phase
+from meshd.scheduler.jobs.states import IDLE, FailedRun, Phase
 from meshd.scheduler.placement.constraints import (
     advertised_by,
     operator_of,
@@ -425,9 +425,6 @@ class Splitter:
             if job.shards[shard].phase is Phase.OFFERED and _holds(job, child, shard):
                 job.put(shard, job.shards[shard].to(Phase.HELD, holder=source))
         effects = _keep_log(job, child, report, now)
-        # A job with stages is one child, so the warning has the parent's shard number.
-        if report.unpassed and job.warn(FILES_UNPASSED, report.unpassed):
-            effects.append(self._store.keep_job(job))
         if report.first != child.received:
             return effects
         receipts = dict(enumerate(report.receipts or ()))

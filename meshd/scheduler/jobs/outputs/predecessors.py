@@ -418,6 +418,6 @@ def _path_in_shard(view: JobView, name: str) -> str:
 
 
 def _maker(view: JobView, shard: int) -> NodeId:
-    """Return the node that has published a shard's outputs. Release 0.5.0 names only a holder."""
+    """Return the node that has published a shard's outputs. Release 0.5.0 stored no maker."""
     row = view.rows[shard]
     return row.maker or row.holder or view.sink

@@ -655,7 +655,7 @@ class Publications(DeadlineReporter):
         if delivered and delivered[0].maker is not None:
             is_kept = delivered[0].maker == outputs.maker
             listing = delivered[0].output if is_kept else None
-        else:  # A sink or a coordinator of release 0.5.0 names no maker.
+        else:  # Release 0.5.0 stored no maker.
             is_kept = any(row.holder == outputs.maker for row in delivered)
             listing = None
         is_running = record.status in (JobStatus.RUNNING, JobStatus.UNKNOWN) or None

@@ -48,7 +48,7 @@ class RunFiles(msgspec.Struct, frozen=True, array_like=True):
     """The files of one run, or a page of them, with all that is needed to publish them."""
 
     listing: Cid | None
-    """The run's result, or None if a node of release 0.5.0 has not named it."""
+    """The run's result, or None if release 0.5.0 stored the run."""
     files: tuple[OutputFile, ...]
     other: NodeId | None
     """The node that keeps their other copy, if they have two."""
@@ -280,7 +280,7 @@ class UnsettledPublications:
         publication = self.get((answer.outputs, answer.page))
         if publication is None or source not in publication.guardians:
             return []
-        is_stale = answer.lost_sinks is not None and answer.lost_sinks < publication.lost_sinks
+        is_stale = (answer.lost_sinks or 0) < publication.lost_sinks
         return [] if is_stale else self._apply(answer, now)
 
     def _apply(self, answer: OutputsSettled, now: Instant) -> list[Effect]:
@@ -347,7 +347,7 @@ class UnsettledPublications:
 def _staged_winner(publication: UnsettledOutputs, listing: Cid | None) -> RunFiles | None:
     """Return the staged run that has made a listing, or None if there is none.
 
-    Release 0.5.0 names no listings. The maker's latest run is then taken for the delivered one.
+    Release 0.5.0 stored no listings. The maker's latest run is then taken for the delivered one.
     """
     staged = publication.staged
     if listing is not None and (exact := [run for run in staged if run.listing == listing]):
