@@ -2,12 +2,14 @@
 
 import os
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import pytest
 import trio
 from msgspec.structs import replace
 
+from meshd.apps.serving.logic.tombstones import NAME_CONFLICT, REVOKED
 from meshd.apps.serving.models.package import package_onnx
 from meshd.client import Job, Mesh, Placement
 from meshd.daemon.api.schema.jobs import RemoveJobRequest, SubmitJobRequest
@@ -22,6 +24,9 @@ from tests.daemon.conftest import DaemonGroup, open_daemons, until
 from tests.daemon.operator_meshes import START, member, operator
 
 pytestmark = pytest.mark.long
+
+REASONS = (None, NAME_CONFLICT, REVOKED)
+"""Every reason that a tombstone can give."""
 
 
 @pytest.fixture
@@ -69,14 +74,44 @@ async def test_another_operator_cannot_stop_our_model(two_operators, monkeypatch
     await until(lambda: bool(theirs.groups.by_model))
     (group,) = ours.groups.own()
     stopped = replace(group.term, controller=c.context.me, standbys=(), is_stopped=True)
-    ours.on_control_state(c.context.me, ControlState(stopped, is_reply=False))
-    assert "digits" in ours.kept
+    for reason in REASONS:
+        ours.on_control_state(c.context.me, ControlState(stopped, is_reply=False, reason=reason))
+        assert "digits" in ours.kept, reason
     monkeypatch.setattr(ours.groups.coverage_reader, "can_control", a.context.me.__ne__)
     await until(lambda: "digits" in theirs.kept)
     with pytest.raises(MeshError, match="ask that operator to stop it"):
         theirs.stop("digits")
     assert ours.stop("digits")
     await until(lambda: not theirs.kept)
+
+
+async def test_another_operator_cannot_stop_a_confined_model_in_our_name(two_operators) -> None:
+    """It names us as the node that has stopped the model, or itself as the model's origin."""
+    a, b, c = two_operators
+    await serve(a, package_onnx(DIGITS / "digits.onnx"), "digits", on=["a"])
+    ours = a.api.models.serving.controllers
+    bystander = b.api.models.serving.controllers
+    (group,) = ours.groups.own()
+    forged = replace(group.term, standbys=(), is_stopped=True)
+    claimed = replace(forged, origin=c.context.me, controller=c.context.me)
+    for node, term, reason in product((ours, bystander), (forged, claimed), REASONS):
+        node.on_control_state(c.context.me, ControlState(term, is_reply=False, reason=reason))
+        assert not node.groups.tombstones.all, (term, reason)
+    assert "digits" in ours.kept
+    ours.on_control_state(b.context.me, ControlState(forged, is_reply=False))
+    assert not ours.kept
+
+
+async def test_the_later_of_two_operators_models_keeps_their_name(two_operators, monkeypatch):
+    a, _, c = two_operators
+    package = package_onnx(DIGITS / "digits.onnx")
+    await serve(a, package, "digits", on=["a"])
+    ours = a.api.models.serving.controllers
+    theirs = c.api.models.serving.controllers
+    monkeypatch.setattr(theirs, "check", lambda request: None)  # as beyond a partition
+    await serve(c, package, "digits", on=["c"])
+    await until(lambda: not ours.kept)
+    assert ours.groups.has_lost("digits") and "digits" in theirs.kept
 
 
 async def test_functions_run_on_their_node_only_if_they_say_so_and_it_agrees(tmp_path) -> None:

@@ -154,7 +154,7 @@ class ControllerGroups:
         """
         context = self._context
         term = state.term
-        if self._is_foreign_stop(state):  # The reply ends its retransmission.
+        if term.is_stopped and not self._may_stop(node, term):  # The reply ends its retransmission.
             return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
         if term.is_stopped:
             self.bury(term, state.reason or "")
@@ -174,14 +174,22 @@ class ControllerGroups:
             self.by_model[term.model].on_deployment(term, _parse_deployment(state))
         return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
 
-    def _is_foreign_stop(self, state: ControlState) -> bool:
-        """Return whether a node claims to have stopped another operator's model."""
-        term = state.term
-        if not term.is_stopped or state.reason:
-            return False
+    def _may_stop(self, sender: NodeId, term: ControlTerm) -> bool:
+        """Return whether a tombstone counts, whatever reason it gives.
+
+        A node of the model's operator must have made it. Another operator's node may pass it on
+        only if the model allows that operator. Each controller notices a revocation or a name
+        conflict by itself, so it need not believe another operator's word for them.
+        """
+        ownership = self._context.node.scheduler.ownership
         group = self.by_model.get(term.model)
-        origin = origin_of(group) if group else (term.origin, None)
-        return self._context.node.scheduler.ownership.is_stranger(term.controller, *origin)
+        if group is None:  # Only the sender says whose model it is.
+            return not ownership.is_stranger(sender, self._context.me)
+        origin = origin_of(group)
+        if ownership.is_stranger(term.controller, *origin):
+            return False
+        placement = (group.deployment.constraints or ModelConstraints()).placement
+        return ownership.is_allowed(sender, placement) or not ownership.is_stranger(sender, *origin)
 
     def _with_reason(self, model: int, states: Outgoing) -> Outgoing:
         """Add to a group's messages why its model was cancelled, if it was."""

@@ -8,6 +8,7 @@ are foreign, and yield their room to those of the node's own operator.
 from meshd.core.trust.policy import TrustPolicy
 from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.states import JobRow
+from protocols.jobspec import PlacementSpec
 from protocols.types import NodeId
 
 OTHER_OPERATOR = "other-operator"
@@ -53,8 +54,11 @@ class Ownership:
 
         The node must belong to the job's owner, or to an operator that its placement allows.
         """
-        is_allowed = self._trust.identity_of(row.spec.placement.operator) in ("", self.owner(node))
-        return is_allowed or self.has_say(node, row.home, row.owner)
+        return self.is_allowed(node, row.spec.placement) or self.has_say(node, row.home, row.owner)
+
+    def is_allowed(self, node: NodeId, placement: PlacementSpec) -> bool:
+        """Return whether a placement lets the operator of a node take part in the work."""
+        return self._trust.identity_of(placement.operator) in ("", self.owner(node))
 
     def is_stranger(self, node: NodeId, home: NodeId, recorded: NodeId | None = None) -> bool:
         """Return whether `node` has no say over the work of `home`, and both owners are known."""
