@@ -1,7 +1,8 @@
 """The conditions that a node can be in, and the one table of the roles that each of them bars.
 
 To add a condition, add a row to `NodeCondition`. Code that gives a node a role asks
-`Cluster.obstacle`, and the manual's table is generated from these rows.
+`Cluster.obstacle`, and the manual's table is generated from these rows. A revocation is no
+condition: `Trust` checks it apart.
 """
 
 from collections.abc import Callable, Collection
@@ -21,9 +22,10 @@ class Role(StrEnum):
     JOB_NODE = "node that a new job names or counts on"
     SHARD_HOLDER = "holder of a new shard"
     SINK = "sink of a new job"
+    SECOND_HOLDER = "holder of the second copy of new outputs"
     CHILD_HOST = "host of a child job"
     GUARDIAN = "new guardian of a job or a service"
-    STANDING_MEMBER = "member of a standing job"
+    STANDING_MEMBER = "new member of a standing job"
     RESIDENT_HOST = "host of a resident program"
     MODEL_REPLICA = "replica or standby controller of a model"
     NEW_MODEL_REPLICA = "replica of a model that is not loaded yet"
@@ -37,6 +39,9 @@ class ConditionRule:
     sentence: str
     """The explanation for people, which follows the node's name and a colon."""
     bars: Collection[Role]
+    """The roles that other nodes do not give to the node."""
+    declines: Collection[Role] = ()
+    """The further roles that the node itself avoids, by offering no slots or by refusing them."""
     is_announced: Callable[[Collection[str]], bool] | None = None
     """Tests the features of a presence. It is called only when the presence changes."""
     verdict: str = ""
@@ -47,6 +52,15 @@ class ConditionRule:
 
 _NEED_A_LIVE_NODE = (Role.SHARD_HOLDER, Role.GUARDIAN, Role.MODEL_REPLICA, Role.NEW_MODEL_REPLICA)
 """The roles that no node gets while it is suspected or gone."""
+
+_NEED_AN_OPEN_NODE = (
+    Role.SHARD_HOLDER,
+    Role.SECOND_HOLDER,
+    Role.CHILD_HOST,
+    Role.GUARDIAN,
+    Role.STANDING_MEMBER,
+)
+"""The roles that a node declines while `ShardAdmission.closure` has a code."""
 
 
 class NodeCondition(Enum):
@@ -60,11 +74,13 @@ class NodeCondition(Enum):
     DRAINED = ConditionRule(
         "it is drained; meshd undrain on that node ends this",
         bars=[Role.MODEL_CONTROLLER],
+        declines=[*_NEED_AN_OPEN_NODE, Role.MODEL_REPLICA, Role.NEW_MODEL_REPLICA],
         is_announced=lambda features: DRAINED in features,
     )
     SICK = ConditionRule(
         "its disk is full, locked or stalled",
         bars=[Role.NEW_MODEL_REPLICA],
+        declines=_NEED_AN_OPEN_NODE,
         is_announced=lambda features: SICK in features,
     )
     SUSPECTED = ConditionRule(

@@ -1,6 +1,7 @@
 """Writes the table of roles and conditions into its design page, from `NodeCondition`."""
 
 import re
+from collections.abc import Collection
 
 from meshd.cluster.conditions import NodeCondition, Role
 from protocols.features import OLDEST_PEER_RELEASE
@@ -13,8 +14,12 @@ _MARK = "<!-- `make docs` writes this table from meshd/cluster/conditions.py. --
 
 def render() -> str:
     """Return the page, with the table that follows the mark written again."""
-    rows = ((code(each.name), _sentence(each), _barred_roles(each)) for each in NodeCondition)
-    written = table(("condition", "what people are told", "roles that it bars"), rows)
+    headings = ("condition", "what people are told", "roles that it bars", "roles that it declines")
+    rows = (
+        (code(each.name), _sentence(each), _listed(each.rule.bars), _listed(each.rule.declines))
+        for each in NodeCondition
+    )
+    written = table(headings, rows)
     before, after = PAGE.read_text(encoding="utf-8").split(_MARK)
     rest = re.sub(r"\A\n+(?:\|.*\n)*\n*", "", after)
     return f"{before}{_MARK}\n\n{written}\n\n{rest}"
@@ -25,5 +30,5 @@ def _sentence(condition: NodeCondition) -> str:
     return condition.sentence.replace(OLDEST_PEER_RELEASE, "the previous one")
 
 
-def _barred_roles(condition: NodeCondition) -> str:
-    return "; ".join(role for role in Role if role in condition.rule.bars) or "none"
+def _listed(roles: Collection[Role]) -> str:
+    return "; ".join(role for role in Role if role in roles) or "none"

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from meshd.cluster.conditions import Role
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -474,7 +475,7 @@ class Publications(DeadlineReporter):
         directory = self._cluster.directory
         others = (node for node in directory.members if node != self._me)
         others = (node for node in others if not self.absences.is_lost(node, now))
-        able = filter(directory.knows, others)
+        able = (node for node in others if not self._cluster.obstacle(node, Role.SECOND_HOLDER))
         return [node for node in able if self._scheduler.ownership.has_say(node, self._me)]
 
     def _without_holder(self, made: _Made, leader: NodeId, now: Instant) -> list[Effect]:
