@@ -1,8 +1,7 @@
 """Routes and contacts as the command line and the API show them, with names and milliseconds.
 
 `route_answer` finds the best route in a contact plan at one instant, and `plan_links` lists the
-plan's contacts. `plan_route` and `predict_links` do the same for a constellation, building the plan
-first.
+plan's contacts. `predict_links` lists those of a constellation, building the plan first.
 """
 
 import math
@@ -87,27 +86,6 @@ class RouteAnswer:
     """
     searched_until: str | None = None
     """ISO time at which the search for a change ended. It is set only if `valid_until` is None."""
-
-
-def plan_route(
-    sky: Sky,
-    policy: LinkPolicy,
-    source_name: str,
-    target_name: str,
-    at: Instant,
-) -> RouteAnswer | None:
-    """Build a contact plan for a constellation and return the best route between two named sites.
-
-    Returns:
-        The route with the least delay at `at`, or None if the sites are not connected then.
-
-    Raises:
-        NotFound: "unknown-site" if no site has one of the names.
-    """
-    source = sky.index_of(source_name)
-    target = sky.index_of(target_name)
-    plan = build_plan(sky, policy, at, at + ROUTE_WINDOW_NS)
-    return route_answer(plan, source, target, at)
 
 
 def route_answer(

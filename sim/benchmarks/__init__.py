@@ -8,6 +8,5 @@ compares the results. passes.py and pass_policies.py extend them to a fleet with
 whole_nodes.py gives the same jobs to whole simulated nodes.
 
 grading.py implements `meshsim grade`, which compares link policies and routing rules.
-moving_clients.py measures handovers of served models. swim.py is a model of memberlist's SWIM for
-the experiment `membership-swim`.
+swim.py is a model of memberlist's SWIM for the experiment `membership-swim`.
 """

@@ -13,7 +13,7 @@ from meshd.host.adapters.clock import parse_instant
 from meshd.host.config import Config
 from meshd.orbits.contacts.plan_builder import build_plan
 from protocols.types import HOUR, MILLISECOND, Duration
-from sim.benchmarks.moving_clients import (
+from tests.bench.moving_clients_model import (
     ClientLoad,
     ClientsOutcome,
     fibre_round_trip_ms,

@@ -15,12 +15,13 @@ from meshd.orbits.sky import (
     sky_from_catalog,
     sky_from_preset,
 )
-from meshd.queries.answer import plan_links, plan_route
+from meshd.queries.answer import plan_links
 from meshd.queries.timeline import valid_until
 from meshd.routing import snapshot_route
 from protocols.errors import NotFound
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, SPEED_OF_LIGHT_KM_S
 from tests import outside_data
+from tests.routing.named_routes import plan_route
 
 T0 = parse_time("2026-06-28T12:00:00Z")
 """Start of the contact plans under test."""

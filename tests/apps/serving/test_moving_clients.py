@@ -4,8 +4,8 @@ import numpy as np
 import pytest
 
 from protocols.types import MILLISECOND, MINUTE, SPEED_OF_LIGHT_KM_S
-from sim.benchmarks.moving_clients import ClientLoad
 from tests.bench.moving_clients import outcome_of
+from tests.bench.moving_clients_model import ClientLoad
 
 pytestmark = pytest.mark.long
 

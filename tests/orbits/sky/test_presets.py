@@ -176,7 +176,7 @@ def test_f_39_crosses_wider_than_f_17() -> None:
 
 def test_f_39_leads_from_tokyo_to_sydney_nearly_straight() -> None:
     from meshd.orbits.contacts import policy_for
-    from meshd.queries.answer import plan_route
+    from tests.routing.named_routes import plan_route
 
     over = []
     for phasing in (39, 17):
