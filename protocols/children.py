@@ -143,7 +143,7 @@ class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-re
     with the host as the holder. It gives up a child after 15 s without a report.
     """
 
-    optional_items = 4
+    optional_items = 5
 
     child: ChildId
     """The child's id."""
@@ -171,6 +171,8 @@ class ChildReport(LastFieldOptional, frozen=True, array_like=True, tag="child-re
     """The number of leading shards that the host has taken, or None if it has taken all."""
     log_failures: Annotated[tuple[Count, ...], Meta(max_length=LOG_CHUNKS_MAX)] | None = None
     """The number of its shard's failed runs before each chunk of `log`, or None if all are 0."""
+    log_tails: Annotated[tuple[Count, ...], Meta(max_length=LOG_CHUNKS_MAX)] | None = None
+    """The numbers of the chunks of `log` that had `LogOutput.is_tail`, or None if none had."""
 
 
 ChildMessage: TypeAlias = StartChild | PollChild | EndChild | ChildReport

@@ -4,8 +4,10 @@ Release 0.11.0 reports these facts nowhere else, and reads them in our messages 
 therefore written and read only here, and its wording is part of the protocol. Any other message may
 be reworded freely. A new fact gets an error code or a field instead.
 
-This release also sends the blob in `Finished.blob`, and the sequence number and the peer's code in
-the `detail` of an error, so the next one needs only the headings of tails.
+This release also sends each fact in a field, and prefers that field, so the next one can drop this
+module. The blob is in `Finished.blob`, and the sequence number and the peer's code are in the
+`detail` of an error. The headings of tails are in `RunsReport.headings`, `LogOutput.is_tail`,
+`ChildReport.log_tails` and the `is_tail` of a log's entry.
 """
 
 import re
@@ -22,7 +24,7 @@ _BLOB_PREFIX = "blob "
 _LATER_RECORD = re.compile(r"already has (?:statement|list) (\d+)")
 """Pattern of the text that `describe_later_record` writes."""
 
-TAIL_HEADING = re.compile(r"(\[the end of its standard \w+\]\n)")
+_TAIL_HEADING = re.compile(rb"\[the end of its standard \w+\]\n")
 """Pattern of the line that `tail_heading` writes."""
 
 
@@ -62,3 +64,13 @@ def peer_refusal_code(message: str) -> str:
 def tail_heading(stream: str) -> str:
     """Return the line of a job's log that introduces the end of standard "output" or "error"."""
     return f"[the end of its standard {stream}]\n"
+
+
+def tail_headings(text: bytes) -> tuple[int, ...]:
+    """Return the offsets of the lines that `tail_heading` has written in a UTF-8 text."""
+    return tuple(found.start() for found in _TAIL_HEADING.finditer(text))
+
+
+def begins_tail(text: str) -> bool:
+    """Return whether a chunk of a log begins with a line that `tail_heading` has written."""
+    return _TAIL_HEADING.match(text.encode(errors="replace")) is not None

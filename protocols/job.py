@@ -502,6 +502,8 @@ class LogOutput(LastFieldOptional, frozen=True, tag="said"):
     Delivery is best effort, and nothing depends on it.
     """
 
+    optional_items = 2
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
@@ -511,6 +513,11 @@ class LogOutput(LastFieldOptional, frozen=True, tag="said"):
     """Byte offset of `text` within standard output, or None if it is from standard error.
 
     Standard output is decoded as Latin-1, so that each character stands for one byte.
+    """
+    is_tail: bool | None = None
+    """True if `text` begins with the heading of the end of a stream, or else omitted.
+
+    Release 0.11.0 marks such a text only by its wording.
     """
 
 

@@ -5,13 +5,10 @@ from typing import Any
 
 from meshd.base.log_text import end_of_lines
 from protocols.bounds import STDERR_CHARACTERS_MAX
-from protocols.fixed_texts import tail_heading
+from protocols.fixed_texts import tail_headings
 
 _JOINED_CHARS = 1 << 17
 """Length at which an unfinished line is printed anyway. No worker sends so long a line."""
-
-_STDOUT_HEADING = tail_heading("output")
-"""The line that introduces the tail of stdout, which never continues an earlier line."""
 
 
 def whole_lines(rows: Iterable[dict[str, Any]], *, joins_stdout: bool) -> Iterator[dict[str, Any]]:
@@ -28,7 +25,7 @@ def whole_lines(rows: Iterable[dict[str, Any]], *, joins_stdout: bool) -> Iterat
         may_continue = joins_stdout if is_stdout else len(text.encode()) >= STDERR_CHARACTERS_MAX
         if row["shard"] is None:  # A notice may stand for a gap, which no line of stderr spans.
             yield from [held.pop((each, False)) for each, is_live in list(held) if not is_live]
-        if _STDOUT_HEADING in text:
+        if row.get("is_tail") or tail_headings(text.encode()):  # Release 0.11.0 has no flag.
             yield from (held.pop(key) for key in ((run, False), (run, True)) if key in held)
         if start := held.pop((run, is_stdout), None):
             if start.get("failures") == row.get("failures"):

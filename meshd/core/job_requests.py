@@ -152,6 +152,8 @@ class ObservedRun(msgspec.Struct, frozen=True):
     node: NodeId
     at: Instant
     run: ReportedRun
+    headings: tuple[int, ...] = ()
+    """The byte offsets of the headings in the run's tail."""
 
 
 class RunsObserved(RequestResult, frozen=True, tag="RunsObserved"):

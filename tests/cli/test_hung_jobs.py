@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshd.cli.job_failures import RetryFilter
-from meshd.daemon.handlers.job_tails import unseen_part
+from meshd.daemon.handlers.job_tails import sections_of, unseen_part
 from tests.cli.conftest import WITHIN_S, Homes, meshd
 from tests.patience import until
 
@@ -55,12 +55,15 @@ def test_a_retry_is_printed_whole_as_soon_as_it_differs() -> None:
 
 
 def test_a_follower_gets_only_the_new_lines_of_a_sliding_tail() -> None:
-    heading = "[the end of its standard output]\n"
+    heading = "[a heading in any words]\n"
 
     def tail(lines: int) -> str:
         return heading + "".join(f"{number}\n" for number in range(lines))[-4_000:]
 
-    assert unseen_part(tail(3_000), tail(3_002)) == f"{heading}3000\n3001\n"
-    assert unseen_part(tail(3_000), tail(3_000)) == ""
-    assert unseen_part(tail(3_000), tail(9_000)) == tail(9_000) == unseen_part("", tail(9_000))
-    assert unseen_part(f"{heading}a\n5\n", f"{heading}a\n50%\n") == f"{heading}50%\n"
+    def unseen(before: str, after: str) -> str:
+        return unseen_part(sections_of(before.encode(), [0]), sections_of(after.encode(), [0]))
+
+    assert unseen(tail(3_000), tail(3_002)) == f"{heading}3000\n3001\n"
+    assert unseen(tail(3_000), tail(3_000)) == ""
+    assert unseen(tail(3_000), tail(9_000)) == tail(9_000) == unseen("", tail(9_000))
+    assert unseen(f"{heading}a\n5\n", f"{heading}a\n50%\n") == f"{heading}50%\n"

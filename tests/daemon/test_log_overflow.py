@@ -11,6 +11,7 @@ from meshd.daemon.handlers.jobs import LOG_LOSSES, LOG_OVERFLOW
 from meshd.scheduler.jobs.coordinator.job_log import LOG_CHARS_MAX, JobLog
 from meshd.scheduler.jobs.coordinator.splitter import _keep_log
 from protocols.children import ChildReport, LogChunk
+from protocols.fixed_texts import tail_heading
 from sim import Simulation
 
 NOISY_SECOND_SHARD = "echo hello >&2; [ {shard} = 0 ] || seq $LINES >&2"
@@ -60,6 +61,23 @@ def test_a_long_line_is_not_joined_with_the_text_after_a_gap():
     entries = ((0, "x" * 4_096), (None, "meshd: a gap\n"), (0, "another line\n"))
     rows = [{"shard": shard, "copy": False, "node": "a", "text": text} for shard, text in entries]
     assert list(whole_lines(rows, joins_stdout=True)) == rows
+
+
+@pytest.mark.parametrize(
+    "tail", [{"text": "[any words]\n", "is_tail": True}, {"text": tail_heading("output")}]
+)
+def test_a_long_line_is_not_joined_with_a_tail(tail):
+    run = {"shard": 0, "copy": False, "node": "a"}
+    rows = [run | {"text": "x" * 4_096}, run | tail]
+    assert list(whole_lines(rows, joins_stdout=True)) == rows
+
+
+def test_a_tail_in_the_log_of_a_child_job_is_one_in_that_of_its_parent():
+    job = SimpleNamespace(name="x", log=JobLog())
+    chunks = tuple(LogChunk(number, 0, "a", "text") for number in (0, 1))
+    report = ChildReport("child", "", log=chunks, log_tails=(1,))
+    _keep_log(job, SimpleNamespace(shards=[0], log_first=0), report, 0)
+    assert [line.is_tail for line in job.log.lines] == [False, True]
 
 
 def test_only_dropped_standard_error_makes_a_log_incomplete():

@@ -27,4 +27,5 @@ def test_the_code_of_a_refusal_is_found_whatever_its_message():
 def test_the_heading_of_a_tail_is_that_of_release_0_9_0():
     heading = fixed_texts.tail_heading("error")
     assert heading == "[the end of its standard error]\n"
-    assert fixed_texts.TAIL_HEADING.fullmatch(heading)
+    assert fixed_texts.tail_headings(f"é{heading}".encode()) == (2,)
+    assert fixed_texts.begins_tail(f"{heading}a") and not fixed_texts.begins_tail(f"a{heading}")

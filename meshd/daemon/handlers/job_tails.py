@@ -1,16 +1,18 @@
 """Finds what is new in the tail of a run, for a reader that follows a job's log."""
 
-from protocols.fixed_texts import TAIL_HEADING
+from collections.abc import Iterable, Mapping
+from itertools import pairwise
+
+from meshd.base.log_text import decode_excerpt
 
 _OVERLAP_CHARS = 64
 """Number of characters that two windows on a stream must share in order to be joined."""
 
 
-def unseen_part(before: str, tail: str) -> str:
-    """Return a tail without what the previous tail of the same run has shown."""
-    seen = _sections(before)
+def unseen_part(seen: Mapping[str, str], sections: Mapping[str, str]) -> str:
+    """Return a tail without what the previous one of its run has shown. See `sections_of`."""
     parts = []
-    for heading, text in _sections(tail).items():
+    for heading, text in sections.items():
         overlap = _overlap(seen.get(heading, ""), text)
         if text[overlap:]:  # The last line is repeated if it has grown.
             start = text.rfind("\n", 0, overlap + 1) + 1 if overlap else 0
@@ -18,12 +20,17 @@ def unseen_part(before: str, tail: str) -> str:
     return "".join(parts)
 
 
-def _sections(tail: str) -> dict[str, str]:
-    """Return the text below each heading. A program may print such a heading itself."""
-    pieces = ["", *TAIL_HEADING.split(tail)]
-    sections: dict[str, str] = {}
-    for heading, text in zip(pieces[::2], pieces[1::2], strict=True):
-        sections[heading] = sections.get(heading, "") + text
+def sections_of(tail: bytes, headings: Iterable[int]) -> dict[str, str]:
+    """Return the text below each heading of a tail, and under "" the text before the first.
+
+    Args:
+        headings: The byte offset of each heading's line. One heading may occur several times.
+    """
+    offsets = [*sorted(headings), len(tail)]
+    sections = {"": decode_excerpt(tail[: offsets[0]])}
+    for start, end in pairwise(offsets):
+        line, line_end, text = decode_excerpt(tail[start:end]).partition("\n")
+        sections[line + line_end] = sections.get(line + line_end, "") + text
     return {heading: text.removesuffix("\n") for heading, text in sections.items()}
 
 

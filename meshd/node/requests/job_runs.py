@@ -128,10 +128,10 @@ class _Inspection:
     def runs(self) -> tuple[ObservedRun, ...]:
         """Return the runs in each node's latest answer, which may be to an earlier request."""
         runs = [
-            ObservedRun(rows[run.shard], _holder(wanted), self._date(answer[0]), run)
+            ObservedRun(rows[run.shard], _holder(wanted), self._date(answer[0]), run, headings)
             for wanted, rows in self._questions.items()
             if (answer := self._answer_to(wanted))
-            for run in answer[1].runs
+            for run, headings in answer[1].entries
             if run.shard < len(rows)
             if wanted.question.tails or self._is_current(wanted, rows[run.shard], run.epoch)
         ]

@@ -270,10 +270,18 @@ class ChildHost:
         is_all = is_all and (not log or log[-1].number + 1 == job.log.count)
         code = _end_code(child, job) * is_all
         receipts = tuple(_receipt_of(job, each) for each in outcomes if poll.wants_receipts) or None
-        counts = tuple(line.failures for line in job.log.since(poll.log_first)[: len(log)])
-        failures = counts if any(counts) else None
+        lines = job.log.since(poll.log_first)[: len(log)]
+        counts = tuple(line.failures for line in lines)
         report = ChildReport(
-            poll.child, code, poll.first, outcomes, log, None, receipts, child.taken, failures
+            poll.child,
+            code,
+            poll.first,
+            outcomes,
+            log,
+            receipts=receipts,
+            taken=child.taken,
+            log_failures=counts if any(counts) else None,
+            log_tails=tuple(line.number for line in lines if line.is_tail) or None,
         )
         outputs = dict.fromkeys(each.output for each in outcomes if poll.sink != self._me)
         push = self._messenger.push_stored

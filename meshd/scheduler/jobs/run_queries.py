@@ -15,9 +15,17 @@ from meshd.scheduler.jobs.child_host import ChildHost
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.placement.messenger import JobMessenger
+from protocols.fixed_texts import tail_headings
 from protocols.job import LogOutput
 from protocols.packet_labels import PacketLabel
-from protocols.runs import REPORTED_RUNS_MAX, TAIL_BYTES_MAX, AskRuns, ReportedRun, RunsReport
+from protocols.runs import (
+    REPORTED_RUNS_MAX,
+    TAIL_BYTES_MAX,
+    TAIL_HEADINGS_MAX,
+    AskRuns,
+    ReportedRun,
+    RunsReport,
+)
 from protocols.types import SECOND, Instant, NodeId
 
 QUERIES_MAX = 512
@@ -79,8 +87,9 @@ class RunQueries:
         """Cache the answer to a question of this node, or relay it to a child job's parent."""
         if query := self._queries.get(RunsWanted(source, report.question)):
             if query.answer and not report.runs:  # The holder may have restarted.
-                stopped = (run for run in query.answer[1].runs if run.state == "stopped")
-                report = replace(report, runs=tuple(stopped))
+                stopped = [each for each in query.answer[1].entries if each[0].state == "stopped"]
+                runs = tuple(run for run, _ in stopped)
+                report = replace(report, runs=runs, headings=tuple(each for _, each in stopped))
             query.answer = (self._cluster.steady.read(now), report)
             query.retry_at = 0
             return []
@@ -95,7 +104,7 @@ class RunQueries:
         if job and job.has_ended and log.shard < len(job.shards):
             row = job.shards[log.shard]
             if (row.holder, row.epoch) == (source, log.epoch):
-                job.log.add(now, log.shard, source, log.text, log.stdout_offset, row.failures)
+                job.log.add_output(now, source, log, row.failures)
                 return []
         return self._coordinator.on_message(source, log, now)
 
@@ -129,6 +138,9 @@ class RunQueries:
         report = RunsReport(
             question.job, question.shard, question.tails, None, tuple(reported), is_cut, others
         )
+        headings = tuple(tail_headings(run.tail)[:TAIL_HEADINGS_MAX] for run in reported)
+        if any(headings):
+            report = replace(report, headings=headings)
         return [self._messenger.send(asker, report, now)]
 
     def _runs(self, asker: NodeId, question: AskRuns, now: Instant) -> dict[str, ReportedRun]:

@@ -1,6 +1,7 @@
 """Tests, in simulated time, how a coordinator asks holders about their runs."""
 
 import pytest
+from msgspec.structs import replace
 
 import protocols
 from meshd.core import JobCancelled, RunsWanted, ShardFinished, ShardLogged
@@ -10,9 +11,10 @@ from meshd.scheduler.jobs import run_queries
 from meshd.scheduler.jobs.coordinator import splitter
 from meshd.scheduler.jobs.holder import stopped_runs
 from meshd.scheduler.placement.messenger import JobMessenger
+from protocols.fixed_texts import tail_heading
 from protocols.job import LogOutput
 from protocols.jobspec import JobSpec, Limits, ShardSpec
-from protocols.runs import AskRuns, RunsReport
+from protocols.runs import AskRuns, ReportedRun, RunsReport
 from protocols.types import SECOND, NodeId
 from sim.engine.modelled_shards import HostWorkers
 from sim.engine.requests import ClientRequest
@@ -78,6 +80,30 @@ def test_a_stopped_run_keeps_its_output_and_sends_nothing_until_someone_asks(sen
     world.node("sat").scheduler.runner.stopped.by_run.clear()  # as after a restart
     world.run_for(SECOND)
     assert inspect(world, job).runs[0].run == answer.runs[0].run
+
+
+def test_the_heading_of_a_tail_reaches_the_coordinator_in_fields() -> None:
+    world, job = running()
+    (held,) = world.node("sat").scheduler.runner.held.values()
+    texts = ("é\n", f"{tail_heading('output')}last words\n")
+    for text in texts:
+        world.deliver(world.host("sat"), ShardLogged(held.run, text))
+    world.run_for(3 * SECOND)
+    log = world.node("ground").scheduler.coordinator.store.jobs[job].log
+    assert [line.is_tail for line in log.lines] == [False, True]
+    cancel(world, job)
+    for text in texts:
+        world.deliver(world.host("sat"), ShardLogged(held.run, text))
+    assert inspect(world, job).runs[0].headings == (3,)
+    (query,) = world.node("ground").scheduler.run_queries._queries.values()
+    assert query.answer[1].headings == ((3,),)
+
+
+def test_headings_are_sought_in_a_tail_only_if_its_report_names_none() -> None:
+    run = ReportedRun(0, 1, "running", 0, tail_heading("output").encode())
+    report = RunsReport("job", None, True, None, (run,))
+    assert report.entries == [(run, (0,))]
+    assert replace(report, headings=((7,),)).entries == [(run, (7,))]
 
 
 def test_an_earlier_lease_gives_its_output_but_not_the_state_of_its_shard() -> None:

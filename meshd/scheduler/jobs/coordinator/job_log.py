@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Literal, TypeAlias
 
+from protocols.job import LogOutput
 from protocols.types import Instant, NodeId
 
 LOG_CHARS_MAX = 65_536
@@ -30,6 +31,8 @@ class LogLine:
     """Byte offset of the text in standard output, or None if the text is standard error."""
     failures: int = 0
     """Number of runs of the shard that had failed before the one that wrote the text."""
+    is_tail: bool = False
+    """Whether the text has a heading and the end of a stream."""
 
 
 @dataclass(slots=True)
@@ -61,6 +64,10 @@ class JobLog:
         """All retained chunks, in the order of their arrival."""
         return self.since(0)
 
+    def add_output(self, at: Instant, node: NodeId, log: LogOutput, failures: int) -> None:
+        """Append the chunk that a holder has sent."""
+        self.add(at, log.shard, node, log.text, log.stdout_offset, failures, bool(log.is_tail))
+
     def add(
         self,
         at: Instant,
@@ -69,9 +76,10 @@ class JobLog:
         text: str,
         stdout_offset: int | None = None,
         failures: int = 0,
+        is_tail: bool = False,
     ) -> None:
         """Append a chunk of output, and drop the oldest of `recent` beyond `LOG_CHARS_MAX`."""
-        line = LogLine(self.count, at, shard, node, text, stdout_offset, failures)
+        line = LogLine(self.count, at, shard, node, text, stdout_offset, failures, is_tail)
         self.count += 1
         if stdout_offset is not None:
             self.recent.append(line)

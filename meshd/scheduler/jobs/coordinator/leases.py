@@ -223,7 +223,7 @@ class Leases:
 
     def _on_log(self, job: ActiveJob, source: NodeId, log: LogOutput, now: Instant) -> list[Effect]:
         row = job.shards[log.shard]
-        job.log.add(now, log.shard, source, log.text, log.stdout_offset, row.failures)
+        job.log.add_output(now, source, log, row.failures)
         return [ReportJob(job.name, "said", log.shard, source)]
 
     def _add_copy(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:

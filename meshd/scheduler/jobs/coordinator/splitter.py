@@ -598,7 +598,8 @@ def _keep_log(job: ActiveJob, child: ChildJob, report: ChildReport, now: Instant
             if chunk.number > child.log_first:  # The child's log has overflowed between two polls.
                 job.log.mark_gap()
             child.log_first = chunk.number + 1
-            failures = counts.get(index, 0)
-            job.log.add(now, child.shards[chunk.shard], chunk.node, chunk.text, failures=failures)
-            effects = [ReportJob(job.name, "said", child.shards[chunk.shard], chunk.node)]
+            shard = child.shards[chunk.shard]
+            is_tail = chunk.number in (report.log_tails or ())
+            job.log.add(now, shard, chunk.node, chunk.text, None, counts.get(index, 0), is_tail)
+            effects = [ReportJob(job.name, "said", shard, chunk.node)]
     return effects

@@ -67,7 +67,7 @@ from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.supply import PowerSupply
-from protocols.fixed_texts import describe_faulty_blob
+from protocols.fixed_texts import begins_tail, describe_faulty_blob
 from protocols.job import (
     DISPLACED,
     JOB_END_CODES,
@@ -523,7 +523,8 @@ class ShardRunner:
             return []
         shard.has_logged = True
         offset = None if event.stdout_offset is UNSET else event.stdout_offset
-        return self._reports.progress(shard, LogOutput(*shard.lease, event.text, offset), now)
+        log = LogOutput(*shard.lease, event.text, offset, begins_tail(event.text) or None)
+        return self._reports.progress(shard, log, now)
 
     def on_checkpoint(self, event: ShardCheckpointed, now: Instant) -> list[Effect]:
         """Report a new checkpoint to the coordinator, and keep only the shard's latest two."""
