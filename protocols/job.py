@@ -459,8 +459,7 @@ class Finished(LastFieldOptional, frozen=True, tag="finished"):
     out_files: OutFiles | None = None
     """CID of a tar archive of the program's other files in `out/`, which the holder stores.
 
-    It is empty if there are none, and omitted for a model. Verification compares it if both holders
-    send it.
+    It is empty if there are none, and omitted for a model. Verification compares it.
     """
     urgent: bool | None = None
     """True if the program has marked its result as urgent, otherwise None."""

@@ -44,8 +44,8 @@ OUT = cid_of(b"out")
 OTHER = cid_of(b"other")
 """A blob that differs from `OUT`."""
 
-IDLE = Beacon(1, 0, 0, 0, 1.0, ("command",))
-"""The beacon of an idle node with one slot for commands."""
+IDLE = Beacon(1, 0, 0, 0, 1.0, ("command", "onnx"))
+"""The beacon of an idle node with one slot for commands and models."""
 
 
 class CoordinatorHarness:

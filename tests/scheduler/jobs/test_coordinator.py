@@ -338,7 +338,7 @@ def test_old_beacons_and_other_kinds_of_work_are_no_candidates() -> None:
     harness = CoordinatorHarness()
     assert [c.node for c in harness.loads.candidates("command", A, T0 + 25 * SECOND)] == [B, C, D]
     assert harness.loads.candidates("command", A, T0 + 26 * SECOND) == []
-    assert harness.loads.candidates("onnx", A, T0) == []
+    assert harness.loads.candidates("wasm", A, T0) == []
     assert harness.loads.candidates("command", NodeId("Z"), T0) == []
 
 

@@ -44,22 +44,14 @@ def announced(effects: list[Effect]) -> list[tuple[NodeId, tuple[Cid, ...] | Non
     return [(message.holder, message.out_files) for message in ready]
 
 
-@pytest.mark.parametrize("wrong", [(WRONG,), ()])
-def test_a_run_with_the_right_output_and_wrong_files_is_outvoted(wrong: tuple[Cid, ...]) -> None:
+@pytest.mark.parametrize("wrong", [(WRONG,), (), None])
+def test_a_run_with_the_right_output_and_wrong_files_is_outvoted(wrong) -> None:
     harness = CoordinatorHarness()
     submit_verified(harness, "dup")
     assert announced(finish(harness, B, 0, wrong) + finish(harness, C, 1, (FILES,))) == []
     effects = finish(harness, D, 2, (FILES,))
     assert announced(effects) == [(C, (FILES,))]
     assert ("replaced", 0, "outvoted") in reports(effects)
-
-
-def test_a_node_that_reports_no_files_confirms_the_output_alone() -> None:
-    harness = CoordinatorHarness()
-    submit_verified(harness, "dup")
-    effects = finish(harness, B, 0, (FILES,)) + finish(harness, C, 1, None)
-    assert announced(effects) == [(C, None)]
-    assert ("replaced", 0, "outvoted") not in reports(effects)
 
 
 @pytest.mark.parametrize("order", [(OUT, FILES), (FILES, OUT)])

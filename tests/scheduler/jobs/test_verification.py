@@ -97,7 +97,7 @@ def test_a_third_copy_settles_a_disagreement_and_the_outvoted_node_loses_work() 
 def test_numbers_within_the_tolerance_are_the_same_result() -> None:
     """Two processors differ in the last digits; a third node has been hit by radiation."""
     harness = CoordinatorHarness()
-    submit_verified(harness, "vote:3", tolerance=1e-5)
+    submit_verified(harness, "vote:3", kind="onnx", tolerance=1e-5)  # Only models have sketches.
     values = np.linspace(1, 2, 100)
     hit = np.where(np.arange(100) == 7, 64 * values, values)
     finish(harness, B, 0, cid_of(b"hit"), sketch_of({"y": hit}))
