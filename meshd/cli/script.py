@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 from meshd.base.options import Argument, Option
 from meshd.base.python_version import python_version
+from meshd.base.units import parse_mebibytes
 from meshd.cli import job_run
 from meshd.cli.job import Submission
 from meshd.cli.job_options import JobOptions, with_option_groups
@@ -49,6 +50,8 @@ Memory = Annotated[
     str | None,
     Option(
         "--memory",
+        sets="limits.memory_mb",
+        read=parse_mebibytes,
         metavar="SIZE",
         help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "
         f"Default: a limit of {MEMORY_MB}, and no reservation.",

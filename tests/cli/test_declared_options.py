@@ -2,6 +2,7 @@
 
 import pytest
 
+from meshd.cli import script
 from meshd.cli.job_options import JobOptions
 from meshd.cli.job_run import InputOptions
 from meshd.client.executor_options import WorkerOptions
@@ -32,6 +33,13 @@ def test_every_key_that_an_option_names_is_a_key_of_a_job(group):
         for key in filter(None, (each.info.sets, *each.info.affects)):
             table, _, name = key.rpartition(".")
             assert name in TABLES[table].__struct_fields__, each.key
+
+
+@pytest.mark.parametrize("group", [VersionOptions, script._PythonShardOptions])
+def test_an_option_that_a_group_describes_anew_keeps_its_key(group):
+    keys = {each.name: each.info.sets for each in options_of(group)}
+    inherited = {each.name: each.info.sets for each in options_of(group.__base__)}
+    assert inherited.items() <= keys.items()
 
 
 def test_a_python_call_has_the_options_of_a_resident_program():
