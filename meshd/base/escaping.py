@@ -19,11 +19,11 @@ _CONTROL = re.compile(f"[{_CONTROLS}]")
 _CONTROL_IN_TEXT = re.compile(f"(?![\n\t]|\r\n)[{_CONTROLS}]")
 """Pattern for one character that is unsafe to print, other than a line ending or a tab."""
 
-_NOT_IN_PLAN = re.compile(rf"[{_CONTROLS}\xa0]|^\s|\s$|\\(?=u[0-9a-f]{{4}})")
+_NOT_IN_PLAN = re.compile(rf"[{_CONTROLS}\ufeff\u200b]|[^\S ]|^ | $|\\(?=u[0-9a-f]{{4}})")
 """Pattern for what must be escaped in a name in a contact plan file.
 
-This covers control codes, no-break spaces, whitespace at either end, and a backslash that would be
-read as the start of an escape.
+This covers control codes, the unusual and invisible spaces that readers change, a space at either
+end, and a backslash that would be read as the start of an escape.
 """
 
 _NOT_IN_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")

@@ -24,6 +24,7 @@ from sim.cli import app
 @pytest.mark.long
 @given(st.text(min_size=1, max_size=40))
 @example("x\na contact +0 +9 1 2 7\r\x85\u2028")
+@example("0\u2007 \u3000\u200b\ufeff1")
 @example(" <a b=\"'&]]>\t\\u0041 ")
 def test_a_name_survives_ion_and_graph_files(name: str) -> None:
     span = (0, 9 * SECOND)
