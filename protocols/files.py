@@ -3,8 +3,7 @@
 A follower asks for the changes since its last request, so the traffic is proportional to the number
 of changes, not to the number of files. The publisher keeps no state about its followers.
 
-The same port carries the messages by which the outputs of jobs are published. They go only to nodes
-with the feature "v5".
+The same port carries the messages by which the outputs of jobs are published.
 """
 
 from typing import Annotated, ClassVar, Literal, TypeAlias
@@ -35,7 +34,7 @@ FIRST_COPY: Literal[1] = 1
 """The `copy` of a job's output on the node that made it."""
 
 SECOND_COPY: Literal[2] = 2
-"""The `copy` of a job's output on another node. Nodes without "v5" are not told of such files."""
+"""The `copy` of a job's output on another node."""
 
 FileName: TypeAlias = Annotated[str, Meta(max_length=FILE_NAME_MAX, pattern=FILE_PATH)]
 """The name of a published file, or a pattern of such names: a relative path."""
@@ -97,10 +96,7 @@ class FileChanges(LastFieldOptional, frozen=True, tag="file-changes"):
     whose copy has another checksum asks for all files.
     """
     oldest: Nanoseconds | None = None
-    """The time before which all files have been removed, whether or not `removed` names them.
-
-    It is None in a reply to a node without "v5", and from such a node.
-    """
+    """The time before which all files have been removed, whether or not `removed` names them."""
 
 
 class OutputFile(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -14,7 +14,7 @@ from protocols.bounds import Count, Job_, Nanoseconds
 from protocols.guard import Members, Row
 
 RECOVERY_PORT = "node.recovery"
-"""The packet port of these messages. Only nodes with the feature "v6" are asked."""
+"""The packet port of these messages."""
 
 SOUGHT_AT_ONCE_MAX = 64
 """Maximum number of jobs in one `FindJobs`."""

@@ -347,8 +347,7 @@ class ControlState(LastFieldOptional, frozen=True, array_like=True, tag="control
     """Whether this message answers another. If not, the receiver replies with its own term."""
     deployment: Tensors = b""
     """A msgpack map with the keys of an entry of `models.json`, or empty if the receiver has it or
-    does not need it. The receiver keeps the later order of that and its own. Only nodes with the
-    feature `v11` are standbys of an updated model.
+    does not need it. The receiver keeps the later order of that and its own.
     """
     placement: ReplicaPlacement | None = None
     """The model's replicas as the sender knows them, or None in a heartbeat."""
