@@ -15,7 +15,7 @@ import msgspec
 
 from meshd.base.names import LISTED_MAX, did_you_mean, nearest
 from meshd.base.units import rate_as_number, rate_key_unit
-from protocols.faults import KeyFault, KeyPath, keyed
+from protocols.faults import KeyFault, KeyPath, keyed, parts_of
 
 _Record: TypeAlias = type[msgspec.Struct]
 
@@ -77,13 +77,13 @@ def _faults(
         msgspec.convert(value, kind, strict=strict)
         return []
     except (msgspec.ValidationError, UnicodeError) as error:
-        reason = str(error)
+        refusal = error
     faults: list[KeyFault] = []
     if isinstance(value, dict) and (records := _records(kind)):
         faults += _table_faults(value, records, place, around, strict)
     for step, item, item_kind in _items(value, kind):
         faults += _faults(item, item_kind, (*place, step), around, strict)
-    return faults or [_value_fault(value, kind, place, reason)]
+    return faults or [_value_fault(value, kind, place, refusal)]
 
 
 def _items(value: Any, kind: Any) -> Iterator[tuple[str | int, Any, Any]]:
@@ -140,8 +140,9 @@ def _fault(place: KeyPath, reason: str) -> KeyFault:
     return KeyFault(place, keyed(t"{dotted(place):key}: {reason}") if place else reason)
 
 
-def _value_fault(value: Any, kind: Any, place: KeyPath, error: str) -> KeyFault:
-    """Reword msgspec's `error` about a value whose parts have no faults of their own."""
+def _value_fault(value: Any, kind: Any, place: KeyPath, refusal: Exception) -> KeyFault:
+    """Reword msgspec's `refusal` of a value whose parts have no faults of their own."""
+    error = str(refusal)
     members = _members(kind)
     choices = [each for one in members if get_origin(one) is Literal for each in get_args(one)]
     descriptions = [each.description for each in members if isinstance(each, msgspec.Meta)]
@@ -153,8 +154,8 @@ def _value_fault(value: Any, kind: Any, place: KeyPath, error: str) -> KeyFault:
     elif "got `str`" in reason and place and rate_key_unit(place[-1]):
         reason = f'{value!r} is not a rate; write one such as "2Mb/s", or a number without quotes'
     elif _records(kind) and isinstance(value, dict):
-        # The record's own check failed. Its message begins with the key that it is about.
-        keys = [word for word in re.findall(r"\w+", error) if word in value]
+        check = refusal.__cause__ or refusal  # The record's own check raised this, with its keys.
+        keys = [key for key in parts_of(check.args[0])[1::2] if key in value]
         return KeyFault((*place, *keys[:1]), _fault(place, reason).message)
     elif _records(kind) and str not in members:
         reason = f"expected keys and values, got {_described(value)}"

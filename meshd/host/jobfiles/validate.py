@@ -101,7 +101,7 @@ def work_faults(work: WorkSpec | JobSpec | StageSpec, verify: str) -> Iterator[t
         yield "network", keyed(t"<'network'> applies only to kind command: {reason}")
     limits = work.limits
     if limits.reservation_mb > limits.memory_mb:
-        yield "limits.reserved_mb", "limits.reserved_mb cannot exceed limits.memory_mb"
+        yield "limits.reserved_mb", keyed(t"<limits.reserved_mb> cannot exceed <limits.memory_mb>")
     if limits.fuel and work.kind != "wasm":
         yield "limits.fuel", "limits.fuel applies only to kind wasm"
     key = "limits.checkpoint_s"

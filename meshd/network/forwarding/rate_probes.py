@@ -39,13 +39,17 @@ FAST_BPS = 0.8 * THIN_BPS
 RATE_STEP = 1.1
 """Factor by which a sample must exceed the known rate to replace it, which costs gossip."""
 
+FINE_RATE_STEP = 1.05
+"""The same where gossip costs little, because the smallest probe crosses in `CONCLUSIVE_NS`."""
+
 REFUTING_FACTOR = 2
 """Factor by which an inconclusive sample must exceed an assumed rate to refute it."""
 
 PAUSES_NS = (0, 0, SECOND, 8 * SECOND, 60 * SECOND)
 """The pause after each answered probe of a thin link. Later probes correct a delayed sample.
 
-The last pause is repeated while no sample is conclusive, as on a link that is always busy.
+The last pause is repeated while no sample is conclusive, as on a link that is always busy. It is
+left out, with its probe, on a link that one probe would block for longer than `UNANSWERED_NS`.
 """
 
 UNANSWERED_NS = 5 * SECOND
@@ -222,12 +226,15 @@ class RateProbe:
         refuting_bps = min(FAST_BPS, REFUTING_FACTOR * (self.assumed_bps or 0))
         if self._out.is_conclusive or rate_bps >= refuting_bps:
             self.assumed_bps = None
+        probe_ns = transmission_ns(PADDING_BYTES_MIN, rate_bps)
+        step = FINE_RATE_STEP if probe_ns < CONCLUSIVE_NS else RATE_STEP
         if rate_bps >= FAST_BPS:
             self.thin_bps = None
-        elif self._out.is_conclusive and rate_bps > RATE_STEP * (self.thin_bps or 0):
+        elif self._out.is_conclusive and rate_bps > step * (self.thin_bps or 0):
             self.thin_bps = max(1, round(rate_bps))
         is_fast = rate_bps >= FAST_BPS and self._out.is_conclusive
-        is_done = is_fast or (self.thin_bps and self._count > len(PAUSES_NS))
+        pauses = len(PAUSES_NS) - (probe_ns > UNANSWERED_NS)
+        is_done = is_fast or (self.thin_bps and self._count > pauses)
         self.due_at = None if is_done else now + PAUSES_NS[min(self._count, len(PAUSES_NS)) - 1]
         return True
 

@@ -22,6 +22,7 @@ import numpy as np
 from msgspec import Meta
 
 from meshd.orbits.contacts.trajectory import FloatArray, IntArray
+from protocols.faults import keyed
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant
 
 STARLINK_SLOT_NS = 15 * SECOND
@@ -106,19 +107,21 @@ class AccessProfile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for part in ("slot", "queue"):
             median = getattr(self, f"{part}_median_ms")
             if not median <= getattr(self, f"{part}_p95_ms") <= SPREAD_MAX * median:
-                raise ValueError(
-                    f"{part}_p95_ms must be 1 to {SPREAD_MAX:g} times {part}_median_ms"
-                )
+                upper, middle = f"{part}_p95_ms", f"{part}_median_ms"
+                message = t"{upper:key} must be 1 to {SPREAD_MAX:g} times {middle:key}"
+                raise ValueError(keyed(message))
         if (self.edge_spike_ms or self.edge_loss) and not self.edge_ms:
-            raise ValueError("edge_spike_ms and edge_loss need edge_ms")
+            raise ValueError(keyed(t"<edge_spike_ms> and <edge_loss> need <edge_ms>"))
         if bool(self.outages_per_h) != bool(self.outage_mean_s):
-            raise ValueError("give both outages_per_h and outage_mean_s, or neither")
+            raise ValueError(keyed(t"give both <outages_per_h> and <outage_mean_s>, or neither"))
         if self.edge_rate_drop and not self.edge_ms:
-            raise ValueError("edge_rate_drop needs edge_ms")
+            raise ValueError(keyed(t"<edge_rate_drop> needs <edge_ms>"))
         for name in RANGED:
             low, high = self.range_of(name, 1.0)
             if low > high or bool(low) != bool(high):
-                raise ValueError(f"give both {name}_low and a {name}_high that is not below it")
+                lower, upper = f"{name}_low", f"{name}_high"
+                message = t"give both {lower:key} and a {upper:key} that is not below it"
+                raise ValueError(keyed(message))
 
     def range_of(self, percentile: str, predicted_ms: float) -> tuple[float, float]:
         """Return the range that a prediction of one of `RANGED` had between sites, or (0, 0)."""

@@ -1,11 +1,13 @@
 """A user's description of a spacecraft, as a file or a scenario's `[node.craft]` table holds it."""
 
+from functools import reduce
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
 from meshd.scheduler.power.spacecraft import Spacecraft
+from protocols.faults import keyed
 from protocols.types import SECOND
 
 Amount: TypeAlias = Annotated[float, Meta(ge=1e-6, le=1e12)]
@@ -44,34 +46,36 @@ class SpacecraftTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def __post_init__(self) -> None:
         if not 250 <= self.warm_k < self.hot_k <= 1_000:
-            raise ValueError(
-                f"warm_k is {self.warm_k:g} and hot_k is {self.hot_k:g}: give both in kelvins, "
-                "between 250 and 1000, with warm_k below hot_k"
+            message = (
+                t"<warm_k> is {self.warm_k:g} and <hot_k> is {self.hot_k:g}: give both in kelvins, "
+                t"between 250 and 1000, with <warm_k> below <hot_k>"
             )
+            raise ValueError(keyed(message))
         craft = self.spacecraft()
         has_lamp = self.lamp_period_s or self.lamp_night_s
         slowest_s = craft.time_constant_s(self.hot_k)
+        slowest = f"{slowest_s:.4g}"
         faults = {
-            "name must have only printable characters": not self.name.isprintable(),
-            'name cannot be "none", which means mains power': self.name == "none",
-            "floor must be below 1, or no work could use the battery": self.floor == 1,
-            "speed_min must be a multiple of 0.1": round(self.speed_min, 1) != self.speed_min,
-            "lamp_night_s must be at least 1, and at least 1 below lamp_period_s": (
+            t"<name> must have only printable characters": not self.name.isprintable(),
+            t'<name> cannot be "none", which means mains power': self.name == "none",
+            t"<floor> must be below 1, or no work could use the battery": self.floor == 1,
+            t"<speed_min> must be a multiple of 0.1": round(self.speed_min, 1) != self.speed_min,
+            t"<lamp_night_s> must be at least 1, and at least 1 below <lamp_period_s>": (
                 has_lamp and not 1 <= self.lamp_night_s <= self.lamp_period_s - 1
             ),
-            "idle_w is a part of bus_w, so it cannot be larger": self.idle_w > self.bus_w,
-            "other_heat_w takes away more heat than an idle spacecraft has": (
+            t"<idle_w> is a part of <bus_w>, so it cannot be larger": self.idle_w > self.bus_w,
+            t"<other_heat_w> takes away more heat than an idle spacecraft has": (
                 self.bus_w - self.idle_w + craft.ambient_w <= 0
             ),
-            "give both computer_k_w and computer_lag_s, or neither": (
+            t"give both <computer_k_w> and <computer_lag_s>, or neither": (
                 bool(self.computer_k_w) != bool(self.computer_lag_s)
             ),
-            f"computer_lag_s must be below the structure's time constant of {slowest_s:.4g} s": (
+            t"<computer_lag_s> must be below the structure's time constant of {slowest} s": (
                 self.computer_lag_s >= slowest_s
             ),
         }
         if found := [message for message, is_wrong in faults.items() if is_wrong]:
-            raise ValueError("; ".join(found))
+            raise ValueError(keyed(reduce(lambda text, more: text + t"; " + more, found)))
 
     def spacecraft(self) -> Spacecraft:
         """Return the spacecraft that the table describes, named "custom" if it has no name."""

@@ -19,7 +19,7 @@ from meshd.core import (
 )
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.cipher import is_encrypted
-from protocols.features import NODE_FEATURES, OLDEST_PEER
+from protocols.features import DECRYPTS, NODE_FEATURES, OLDEST_PEER
 from protocols.forward import Packet, site_address
 from protocols.priority import Priority
 from protocols.types import MINUTE, SECOND, NodeId
@@ -31,7 +31,7 @@ from tests.sim.sample_worlds import START, WORKER, planned
 
 SECRET = b"attack at dawn"
 
-EARLIER_FEATURES = tuple(name for name in NODE_FEATURES if name not in ("v4", OLDEST_PEER))
+EARLIER_FEATURES = tuple(name for name in NODE_FEATURES if name not in (DECRYPTS, OLDEST_PEER))
 """The features of a node that, like one of release 0.3.0, neither encrypts nor decrypts."""
 
 
