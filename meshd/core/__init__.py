@@ -97,6 +97,7 @@ from meshd.core.files import (
     OriginalsChanged,
 )
 from meshd.core.following import BlobLoaded, LoadBlob, OutputsResolved
+from meshd.core.gpus import GpuProbed, GpusClaimed, GpusReleased, GrantGpus, ProbeGpu
 from meshd.core.health import ProblemNoted, ProblemOccurred, ProblemsFound
 from meshd.core.holds import BlobsHeld, HoldsChanged, RunReleased
 from meshd.core.holds import OwnerKind as OwnerKind
@@ -218,6 +219,9 @@ Event: TypeAlias = (
     | BlobLoaded
     | OutputsResolved
     | JobsWanted
+    | GpuProbed
+    | GpusClaimed
+    | GpusReleased
     | RowsRead
     | PieceWritten
     | BlobKept
@@ -264,6 +268,8 @@ Effect: TypeAlias = (
     | ReadBlob
     | LoadBlob
     | ReadRows
+    | ProbeGpu
+    | GrantGpus
     | OutputsResolved
     | WriteBlob
     | ReleaseBlob

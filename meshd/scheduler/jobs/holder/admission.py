@@ -49,6 +49,8 @@ class WorkPolicy:
     """Whether the node's beacons carry its charge, temperature and backlog, for placement rules."""
     foreign: bool = True
     """Whether `remote` also covers the nodes of other operators."""
+    gpus: tuple[int, ...] = ()
+    """The memory of each GPU that the node offers, in mebibytes."""
 
     @property
     def idle(self) -> Beacon:
