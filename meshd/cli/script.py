@@ -15,15 +15,16 @@ from meshd.cli.job import Submission
 from meshd.cli.job_options import JobOptions, with_option_groups
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
-from meshd.client.executor_options import MEMORY_MB, with_python_memory
 from meshd.client.options.program import ShardOptions, Texts, job_keys
 from meshd.client.requirements import add_requirements, eligible_nodes
 from meshd.host.adapters.terminal import print_warning
 from meshd.host.dependencies.script_header import ScriptHeader, parse_header
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.default_memory import GPU_WORK_MEMORY_MB, with_default_memory
 from protocols.errors import InputError, MeshError
 from protocols.platforms import pythons_in
+from protocols.reservations import PYTHON_MEMORY_MB
 
 SCRIPT_BYTES_MAX = 16 << 20
 """Maximum size of a script."""
@@ -54,7 +55,8 @@ Memory = Annotated[
         read=parse_mebibytes,
         metavar="SIZE",
         help="Memory that each shard reserves and may use, such as 2G, or a number of MiB. "
-        f"Default: a limit of {MEMORY_MB}, and no reservation.",
+        f"Default: a limit of {PYTHON_MEMORY_MB}, or {GPU_WORK_MEMORY_MB} with a GPU, and no "
+        "reservation.",
     ),
 ]
 
@@ -87,7 +89,7 @@ def run(
     header = parse_header(_decoded(source, script), str(script))
     path = _path_in_job(script)
     keys = job_keys(shard, options)
-    keys["limits"] = with_python_memory(keys["limits"])
+    keys["limits"] = with_default_memory(keys["limits"], is_python=True)
     keys["name"] = options.title or script.name[:128]
     keys["command"] = ["python", "-u", f"./{path}", *(arguments or ())]
     client = Client(home)

@@ -16,6 +16,7 @@ from meshd.client.options.program import (
     Texts,
     VariableName,
 )
+from meshd.host.jobfiles.default_memory import GPU_WORK_MEMORY_MB
 from protocols.bounds import Name
 from protocols.errors import InputError
 from protocols.jobspec import Limits, ResidentSpec
@@ -94,7 +95,8 @@ Memory = Annotated[
         read=parse_mebibytes,
         metavar="SIZE",
         help=f"Memory limit, such as 2G, or a number of MiB. Default: {PYTHON_MEMORY_MB} for a "
-        f"function or with requirements, and otherwise {Limits().memory_mb}.",
+        f"function or with requirements, {GPU_WORK_MEMORY_MB} with a GPU, and otherwise "
+        f"{Limits().memory_mb}.",
     ),
 ]
 FolderSize = Annotated[

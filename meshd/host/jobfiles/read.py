@@ -21,6 +21,7 @@ from meshd.base.intake.documents import (
 from meshd.base.intake.key_faults import shape_faults
 from meshd.base.names import did_you_mean
 from meshd.host.adapters.user_files import read_user_settings
+from meshd.host.jobfiles.default_memory import with_default_memory
 from meshd.host.jobfiles.following import following_faults
 from meshd.host.jobfiles.named_files import (
     ListingCache,
@@ -154,11 +155,16 @@ def check_job(document: ParsedDocument, folder: Path, source: str, name: str) ->
 def _completed[Work: WorkSpec](work: Work, keys: Mapping[str, Any], folder: Path) -> Work:
     """Return `work` with its wildcards expanded, and with what follows from the given `keys`.
 
-    A missing kind is inferred, and memory is reserved if it was declared, even as the default.
+    A missing kind is inferred, and memory is reserved if it was declared, even as the default. Work
+    with a GPU gets a higher default.
     """
     limits = keys.get("limits")
     if isinstance(limits, dict) and "memory_mb" in limits and "reserved_mb" not in limits:
         work = replace(work, limits=reserving(work.limits, work.limits.memory_mb))
+    elif isinstance(limits, dict):
+        completed = with_default_memory(limits)
+        added = {key: completed[key] for key in completed.keys() - limits.keys()}
+        work = replace(work, limits=replace(work.limits, **added))
     kind = work.kind
     if "kind" not in keys and (work.wasm or str(work.model).lower().endswith(".wasm")):
         kind = "wasm"

@@ -9,8 +9,9 @@ from typing import Any
 
 import msgspec
 
+from meshd.host.jobfiles.default_memory import GPU_KEYS, with_default_memory
 from protocols.errors import InputError
-from protocols.jobspec import JobSpec, Limits, PlacementSpec
+from protocols.jobspec import MEMORY_MB, JobSpec, Limits, PlacementSpec
 
 _NOT_KEPT = (
     *("name", "kind", "shards", "model", "files", "parts", "python", "environments", "image"),
@@ -41,7 +42,11 @@ def carry_over(old: dict[str, Any], new: dict[str, Any], reset: Collection[str])
     """
     if unknown := sorted(set(reset) - set(SETTINGS)):
         raise InputError("usage", f"cannot reset {unknown[0]!r}; choose from {', '.join(SETTINGS)}")
+    old, new = _without_gpu_default(old), _without_gpu_default(new)
     decided = {*reset, *_chosen(new)}
+    gpu_paths = {f"limits.{key}" for key in GPU_KEYS}
+    if gpu_paths & _chosen(new).keys():  # Whole GPUs and a part of one replace each other.
+        decided |= gpu_paths
     if "limits.memory_mb" in decided:
         decided.add("limits.reserved_mb")
     merged = dict(new)
@@ -51,7 +56,19 @@ def carry_over(old: dict[str, Any], new: dict[str, Any], reset: Collection[str])
             merged[path] = value | new.get(path, {})
         elif path not in decided:
             merged |= {table: merged.get(table, {}) | {key: value}} if table else {key: value}
+    limits = merged.get("limits", {})
+    if limits.get("memory_mb") == MEMORY_MB and "reserved_mb" not in limits:
+        declared = {key: value for key, value in limits.items() if key != "memory_mb"}
+        merged["limits"] = limits | with_default_memory(declared)
     return merged
+
+
+def _without_gpu_default(spec: dict[str, Any]) -> dict[str, Any]:
+    """Return a job without the memory limit that it has only because it asks for a GPU."""
+    limits = spec.get("limits", {})
+    rest = {key: value for key, value in limits.items() if key not in ("memory_mb", "reserved_mb")}
+    is_default = with_default_memory(rest) == limits
+    return spec | {"limits": rest | {"memory_mb": MEMORY_MB}} if is_default else spec
 
 
 def _chosen(spec: dict[str, Any]) -> dict[str, Any]:

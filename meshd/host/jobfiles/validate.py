@@ -19,6 +19,7 @@ from msgspec import UNSET
 
 from meshd.base.distribution import has_runtime
 from meshd.host.jobfiles.content import Content
+from meshd.host.jobfiles.default_memory import GPU_KEYS
 from meshd.host.jobfiles.onnx_weights import inspect_model_file
 from meshd.host.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.host.jobfiles.split_input import count_text_lines, rows_of, settings_in, split_arrays
@@ -99,9 +100,20 @@ def work_faults(work: WorkSpec | JobSpec | StageSpec, verify: str) -> Iterator[t
     if work.network and work.kind != "command":
         reason = "other kinds have no network"
         yield "network", keyed(t"<'network'> applies only to kind command: {reason}")
+    yield from _limit_faults(work, verify)
+
+
+def _limit_faults(work: WorkSpec | JobSpec | StageSpec, verify: str) -> Iterator[tuple[str, str]]:
     limits = work.limits
     if limits.reservation_mb > limits.memory_mb:
         yield "limits.reserved_mb", keyed(t"<limits.reserved_mb> cannot exceed <limits.memory_mb>")
+    if limits.gpu_memory_mb and (limits.gpus or 1) > 1:
+        message = t"<limits.gpu_memory_mb> is a part of one GPU: remove it, or <limits.gpus>"
+        yield "limits.gpu_memory_mb", keyed(message)
+    for key in GPU_KEYS if work.kind == "wasm" else ():
+        if getattr(limits, key):
+            path = f"limits.{key}"
+            yield path, keyed(t"remove {path:key}: WebAssembly cannot use a GPU")
     if limits.fuel and work.kind != "wasm":
         yield "limits.fuel", "limits.fuel applies only to kind wasm"
     key = "limits.checkpoint_s"
