@@ -115,10 +115,10 @@ class PowerTotals(NamedTuple):
 
 
 class _Wait(NamedTuple):
-    """A shard that was refused power. No shard that is as long and as wide is tried meanwhile."""
+    """A shard that was refused power. No shard as long and as demanding is tried meanwhile."""
 
     estimate_ns: Duration
-    slots: int
+    power_w: float
     retry_at: Instant
 
 
@@ -137,7 +137,7 @@ class SolarSupply:
 
     Args:
         craft: The spacecraft's parameters.
-        slots: The number of slots, which share the spacecraft's computing power equally.
+        slots: The number of slots, which share the computing power that the GPUs do not draw.
         light: Returns the current sunlight profile, which changes with each new contact plan.
         history: Returns the sunlight including its past, which should be exact from the given time
             on, or None while the node knows no orbit.
@@ -273,6 +273,10 @@ class SolarSupply:
         seconds = (self.state.at - run.begun) / SECOND
         return Usage(run.power_w * seconds, (self._drawn - run.drawn_before) * run.power_w)
 
+    def _power_w(self, slots: float, gpu_share: float) -> float:
+        """Return the power that some slots and a share of the GPUs draw at full speed."""
+        return slots * self._slot_w + gpu_share * self.craft.gpu_w
+
     def _work_w(self) -> float:
         return sum(run.power_w for run in self._runs.values()) + self._replica_w
 
@@ -281,17 +285,20 @@ class SolarSupply:
 
     # --- PowerSupply ----------------------------------------------------------------------------
 
-    def begin(self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1) -> float | None:
+    def begin(
+        self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1, gpu_share: float = 0.0
+    ) -> float | None:
+        power_w = self._power_w(slots, gpu_share)
         wait = self._waits if self._waits and self._waits.retry_at > now else None
-        if wait and estimate_ns >= wait.estimate_ns and slots >= wait.slots:
+        if wait and estimate_ns >= wait.estimate_ns and power_w >= wait.power_w:
             return None
-        forecast = self._forecast(self.at(now), self._loads(now), estimate_ns, slots)
+        forecast = self._forecast(self.at(now), self._loads(now), estimate_ns, power_w)
         if not forecast.admitted:
-            earliest = self.earliest(estimate_ns, now, slots)
+            earliest = self.earliest(estimate_ns, now, slots, gpu_share=gpu_share)
             retry_at = now + UNFORESEEN_NS if earliest is None else max(earliest, now + SECOND)
-            if wait and slots != wait.slots:  # The other shard may get its power first.
+            if wait and power_w != wait.power_w:  # The other shard may get its power first.
                 retry_at = min(retry_at, wait.retry_at)
-            self._waits = _Wait(estimate_ns, slots, retry_at)
+            self._waits = _Wait(estimate_ns, power_w, retry_at)
             return None
         load = forecast.load
         self._runs[run] = PoweredRun(load.power_w, now, load.until, self._drawn)
@@ -309,9 +316,9 @@ class SolarSupply:
         self._ended = Usage(*map(add, self._ended, usage))
         return usage
 
-    def set_replica_load(self, slots: float, now: Instant) -> None:
+    def set_replica_load(self, slots: float, now: Instant, gpu_share: float = 0.0) -> None:
         self.at(now)
-        self._replica_w = slots * self._slot_w
+        self._replica_w = self._power_w(slots, gpu_share * min(1.0, slots))
         self._loads_changed(now)
 
     def gauges(self, now: Instant) -> tuple[float, float]:
@@ -319,7 +326,12 @@ class SolarSupply:
         return state.charge_j / self.craft.battery_j, state.temperature_k
 
     def earliest(
-        self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
+        self,
+        estimate_ns: Duration,
+        now: Instant,
+        slots: int = 1,
+        without: Container[str] = (),
+        gpu_share: float = 0.0,
     ) -> Instant | None:
         craft = self.craft
         light = self.light()
@@ -327,7 +339,7 @@ class SolarSupply:
         loads = self._loads(now, without)
         for _ in range(TRIES_MAX):
             on = [load for load in loads if load.until > state.at]
-            forecast = self._forecast(state, on, estimate_ns, slots)
+            forecast = self._forecast(state, on, estimate_ns, self._power_w(slots, gpu_share))
             if forecast.admitted:
                 return state.at
             at = self._next_try(state, forecast.worst, on, light)
@@ -344,7 +356,7 @@ class SolarSupply:
         found_ns = 0
         for doublings in range((AFFORDABLE_MAX_NS // USUAL_NS).bit_length()):
             run_ns = USUAL_NS * 2**doublings
-            if not trial._forecast(state, loads, run_ns, 1).admitted:
+            if not trial._forecast(state, loads, run_ns, self._slot_w).admitted:
                 return found_ns
             found_ns = run_ns
         return None
@@ -441,7 +453,7 @@ class SolarSupply:
     # --- forecasts ------------------------------------------------------------------------------
 
     def _forecast(
-        self, state: PowerState, on: list[PowerLoad], estimate_ns: Duration, slots: int
+        self, state: PowerState, on: list[PowerLoad], estimate_ns: Duration, power_w: float
     ) -> RunForecast:
         """Forecast one more shard on top of the loads `on`, at the highest speed that
         stays cool.
@@ -451,7 +463,7 @@ class SolarSupply:
         speed = craft.speed(state.temperature_k)
         while True:
             until = state.at + round(estimate_ns / speed) + RESERVE_NS
-            load = PowerLoad(slots * self._slot_w * speed, until)
+            load = PowerLoad(power_w * speed, until)
             worst = worst_case(craft, state, [*on, load], light)
             cool = worst.temperature_k <= craft.hot_k - HEAT_RESERVE_K
             if cool or speed <= craft.speed_min:

@@ -42,7 +42,7 @@ class Spacecraft:
     bus_w: float
     """Power drawn by the spacecraft bus, meaning all loads that are never switched off."""
     work_w: float
-    """Power drawn by the computers with all slots busy at full speed, split evenly among slots."""
+    """Power drawn by the computers with all slots and GPUs busy at full speed."""
     battery_wh: float
     radiator_m2: float
     """The radiator's emitting area, counting both sides of a panel."""
@@ -84,6 +84,8 @@ class Spacecraft:
     """Time constant with which the computers' temperature follows their load."""
     start: InitialConditions | None = None
     """The state at the start of a scenario, or None for the steady state of an idle spacecraft."""
+    gpu_w: float = 0.0
+    """The part of `work_w` that all GPUs together draw. The slots share the rest evenly."""
 
     @property
     def battery_j(self) -> float:
@@ -121,8 +123,8 @@ class Spacecraft:
         return self.heat_capacity_j_k / (4 * self.radiance_w_k4 * temperature_k**3)
 
     def slot_w(self, slots: int) -> float:
-        """Return the power drawn by one shard at full speed on a node with `slots` slots."""
-        return self.work_w / max(1, slots)
+        """Return the power drawn by one slot at full speed on a node with `slots` slots."""
+        return (self.work_w - self.gpu_w) / max(1, slots)
 
     def speed(self, temperature_k: float) -> float:
         """Return the thermally throttled speed at a temperature, rounded to a tenth.

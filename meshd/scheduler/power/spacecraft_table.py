@@ -43,6 +43,7 @@ class SpacecraftTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     idle_w: AmountOrZero = 0.0
     computer_k_w: AmountOrZero = 0.0
     computer_lag_s: AmountOrZero = 0.0
+    gpu_w: AmountOrZero = 0.0
 
     def __post_init__(self) -> None:
         if not 250 <= self.warm_k < self.hot_k <= 1_000:
@@ -64,6 +65,7 @@ class SpacecraftTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 has_lamp and not 1 <= self.lamp_night_s <= self.lamp_period_s - 1
             ),
             t"<idle_w> is a part of <bus_w>, so it cannot be larger": self.idle_w > self.bus_w,
+            t"<gpu_w> is a part of <work_w>, so it must be smaller": self.gpu_w >= self.work_w,
             t"<other_heat_w> takes away more heat than an idle spacecraft has": (
                 self.bus_w - self.idle_w + craft.ambient_w <= 0
             ),

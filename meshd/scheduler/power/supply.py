@@ -4,9 +4,10 @@
 `solar_supply.py` implements it for a satellite with a battery.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from typing import NamedTuple, Protocol
 
+from protocols.gpus import GpuDemand
 from protocols.record import Power, PowerForecast
 from protocols.types import Duration, Instant
 
@@ -19,14 +20,31 @@ class Usage(NamedTuple):
     """The part of `energy_j` that the battery supplied."""
 
 
+def gpu_share_of(demand: GpuDemand, sizes_mb: Sequence[int]) -> float:
+    """Return the share of a node's GPUs whose power a run draws, from 0 to 1.
+
+    A part of a GPU counts by its share of the memory of the smallest GPU that can hold it.
+
+    Args:
+        sizes_mb: The memory of each GPU of the node.
+    """
+    if not (demand.gpus and sizes_mb):
+        return 0.0
+    fitting = (size_mb for size_mb in sizes_mb if size_mb >= demand.memory_mb)
+    part = demand.memory_mb / min(fitting, default=demand.memory_mb) if demand.memory_mb else 1
+    return min(1.0, demand.gpus * part / len(sizes_mb))
+
+
 class PowerSupply(Protocol):
     """Admission control and accounting for the power and cooling that running shards need."""
 
-    def begin(self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1) -> float | None:
+    def begin(
+        self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1, gpu_share: float = 0.0
+    ) -> float | None:
         """Try to admit the run with id `run`, which is expected to take `estimate_ns`.
 
-        The run draws the power of `slots` slots. Return the speed at which it may start now (1 is
-        full speed), or None if it must wait.
+        The run draws the power of `slots` slots, and of its `gpu_share` of the node's GPUs. Return
+        the speed at which it may start now (1 is full speed), or None if it must wait.
         """
         ...
 
@@ -34,8 +52,11 @@ class PowerSupply(Protocol):
         """Record that a run has ended, and return its energy use, or None if it was not metered."""
         ...
 
-    def set_replica_load(self, slots: float, now: Instant) -> None:
-        """Record that model replicas draw the power of `slots` slots from now on."""
+    def set_replica_load(self, slots: float, now: Instant, gpu_share: float = 0.0) -> None:
+        """Record that model replicas draw the power of `slots` slots from now on.
+
+        Their `gpu_share` of the node's GPUs counts as busy for as much of the time as a slot is.
+        """
         ...
 
     def gauges(self, now: Instant) -> tuple[float, float] | None:
@@ -46,13 +67,19 @@ class PowerSupply(Protocol):
         ...
 
     def earliest(
-        self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
+        self,
+        estimate_ns: Duration,
+        now: Instant,
+        slots: int = 1,
+        without: Container[str] = (),
+        gpu_share: float = 0.0,
     ) -> Instant | None:
         """Return the earliest start time for one more shard, or None if it cannot be predicted.
 
         Args:
             slots: The number of slots whose power the shard draws.
             without: The ids of runs that are assumed to stop now.
+            gpu_share: The shard's share of the node's GPUs, from `gpu_share_of`.
         """
         ...
 
@@ -102,20 +129,27 @@ class PowerSupply(Protocol):
 class Mains:
     """A `PowerSupply` without limits or metering, for a ground station or a laptop."""
 
-    def begin(self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1) -> float | None:
+    def begin(
+        self, run: str, estimate_ns: Duration, now: Instant, slots: int = 1, gpu_share: float = 0.0
+    ) -> float | None:
         return 1.0
 
     def end(self, run: str, now: Instant) -> Usage | None:
         return None
 
-    def set_replica_load(self, slots: float, now: Instant) -> None:
+    def set_replica_load(self, slots: float, now: Instant, gpu_share: float = 0.0) -> None:
         """Do nothing, because mains power is not metered."""
 
     def gauges(self, now: Instant) -> tuple[float, float] | None:
         return None
 
     def earliest(
-        self, estimate_ns: Duration, now: Instant, slots: int = 1, without: Container[str] = ()
+        self,
+        estimate_ns: Duration,
+        now: Instant,
+        slots: int = 1,
+        without: Container[str] = (),
+        gpu_share: float = 0.0,
     ) -> Instant | None:
         return now
 
