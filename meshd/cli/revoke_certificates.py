@@ -131,13 +131,14 @@ def _loss(member: dict[str, Any], dependents: dict[str, list[str]]) -> _Loss | N
         lost = f"loses its links to {behind}" if behind else "can link to no node"
         text = f"{name} is this daemon's own node: it {lost}, and all work started there ends"
         return _Loss(text, is_grave=True)
+    too_old = "" if V12 in member["features"] else ", and too old to be readmitted over the mesh"
     if behind:
-        return _Loss(f"{name} is the only path to {behind}", is_grave=True)
+        return _Loss(f"{name} is the only path to {behind}{too_old}", is_grave=True)
     if member["state"] in ("gone", "left"):
         return None
     text = f"{name} is {'in contact' if member['state'] == 'alive' else 'a member of the mesh'}"
-    if V12 not in member["features"]:
-        return _Loss(f"{text}, and too old to be readmitted over the mesh", is_grave=True)
+    if too_old:
+        return _Loss(text + too_old, is_grave=True)
     return _Loss(f"{text}; to readmit it: meshd operator sign {member['node']}", is_grave=False)
 
 

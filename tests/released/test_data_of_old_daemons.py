@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 @pytest.mark.parametrize("version", ["0.7.0", "0.8.0"])
 def test_stored_services_keep_their_states_and_ids(tmp_path, version):
-    with closing(MixedMesh(tmp_path, version)) as mesh:
+    with closing(MixedMesh(tmp_path, version, stays_open=True)) as mesh:
         move(mesh, "abc", released=True)
         start(mesh, "plain", 1)
         start(mesh, "bank")
