@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Annotated, Any
 
 from meshd.base.options import Option
+from meshd.cli.job_words import gpu_column
 from meshd.cli.output import (
     TABLE_COLUMNS,
     Columns,
@@ -137,6 +138,7 @@ def _nodes(nodes: list[dict[str, Any]]) -> list[str]:
         "STATE": format_state,
         "DELAY": lambda node: format_ms(node["delay_ms"]),
         "BUSY": lambda node: f"{node['running']}/{node['slots']}" if node["slots"] else None,
+        **gpu_column(nodes),
         "QUEUED": "queued",
         "ID": "node",
     }

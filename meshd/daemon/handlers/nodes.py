@@ -44,6 +44,7 @@ from meshd.scheduler.jobs.states import JobStatus
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import accelerators_in, can_decrypt, memory_in
+from protocols.gpus import gpus_in
 from protocols.record import Beacon, Presence
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -302,6 +303,7 @@ class NodesApi:
         for member, known in node.cluster.directory.members.items():
             presence = known.presence
             memory = memory_in(presence.features)
+            gpus = gpus_in(presence.features)
             delay = delays.get(member)
             state, dark_until = self._state_of(member, now)
             sunlit, light_changes_at = sunlight_at(node, member, now)
@@ -330,6 +332,8 @@ class NodesApi:
                     behind=member in behind,
                     memory_mb=memory.size_mb or None,
                     memory_configured=memory.is_configured,
+                    gpus=gpus.gpus,
+                    gpu_memory_mb=gpus.memory_mb or None,
                     problems=problems.get(member, []),
                 )
             )

@@ -36,7 +36,9 @@ from meshd.queries.scene.schema import (
 )
 from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.job_ids import parse_id
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
+from protocols.gpus import gpus_in
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 
 BARS_AT_ONCE = 10_000
@@ -194,6 +196,7 @@ class SceneApi:
             )
             row.drained = node in drained
             row.behind = node in behind
+            row.gpus, row.gpu_memory_mb = gpus_in(advertised_by(self._cluster, node))
             if row.state != "alive":
                 row.accusers = sorted(keys.get(n, n) for n in membership.suspecting(node, now))
             if node == self._context.me:

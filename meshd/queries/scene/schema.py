@@ -177,6 +177,10 @@ class SceneNode(msgspec.Struct, omit_defaults=True):
     """Whether the node is drained, and so accepts no work."""
     behind: bool = False
     """Whether the node has yet to report a published version of the sky, or its withdrawal."""
+    gpus: int = 0
+    """Number of GPUs that the node offers."""
+    gpu_memory_mb: int = 0
+    """Memory of the largest of them, in mebibytes."""
 
 
 class SceneLink(msgspec.Struct, omit_defaults=True):

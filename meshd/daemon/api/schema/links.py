@@ -154,6 +154,10 @@ class KnownNode(msgspec.Struct):
     """Compute speed that the node advertises, after any throttling; null if it offers no slots."""
     too_old: bool = False
     """Whether the node must be upgraded before it gets any work. It still links and relays."""
+    gpus: int = 0
+    """Number of GPUs that the node offers, without those that it has withdrawn as sick."""
+    gpu_memory_mb: int | None = None
+    """Memory of the largest of them, in mebibytes; null if it offers none."""
 
 
 class ConnectRequest(Request, frozen=True):

@@ -276,6 +276,7 @@ function factsOf(node) {
     ["Suspected by", node.state !== "left" && node.accusers?.join(", ")],
     ["Name", node.name !== node.key && node.name],
     ["Slots", node.slots >= 0 && slotsOf(node)],
+    ["GPUs", node.gpus > 0 && `${node.gpus} × ${whole(node.gpu_memory_mb)} MB`],
     ["Queue", node.used >= 0 && count((node.allocated ?? 0) - node.used, "shard")],
     [
       "Charge",

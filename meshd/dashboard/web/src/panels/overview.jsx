@@ -1,6 +1,6 @@
 // The panel while nothing is selected: what is wrong, what works, and what can be done.
 import { act, session } from "../api.js";
-import { clock, ms } from "../format.js";
+import { clock, count, ms } from "../format.js";
 import { isLive, jobs, mesh } from "../mesh.js";
 import { goTo } from "../view.js";
 import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
@@ -11,6 +11,9 @@ import { Problems } from "./problems.jsx";
 import { RegionsLink } from "./regions.jsx";
 import { Residents } from "./residents.jsx";
 import { Services } from "./services.jsx";
+
+const roomOf = (node) =>
+  [node.slots && slotsOf(node), node.gpus && count(node.gpus, "GPU")].filter(Boolean).join(", ");
 
 function Connect() {
   const [run, busy, outcome] = useTask();
@@ -172,7 +175,7 @@ export function Overview({ snapshot }) {
           <Row
             title={<Go kind="node" ids={[node.key]} />}
             bad={stateOf(node)}
-            value={stateOf(node) || (node.slots ? slotsOf(node) : "")}
+            value={stateOf(node) || roomOf(node)}
           />
         )}
       />
