@@ -34,6 +34,7 @@ INHERITED = (
     "share",
     "label",
     "accelerator",
+    "gpus",
     "blobs_max_mb",
     "transfer_memory_mb",
     "throughput_bps",

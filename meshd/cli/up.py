@@ -77,6 +77,8 @@ SETTINGS: dict[str, Any] = {
     "label": "Label that jobs can require of a node, such as gpu. Can be repeated.",
     "accelerator": "Hardware accelerator to offer to jobs, such as cuda. Can be repeated. Default: "
     "every accelerator that works on this machine.",
+    "gpus": "NVIDIA GPUs to offer to work that asks for some: all, none, or UUIDs or indexes with "
+    "commas between them. Default: all that CUDA_VISIBLE_DEVICES shows the daemon.",
     "allow_command": "Allow jobs to run arbitrary programs on this node, as your user and within "
     "--sandbox. Default: not allowed.",
     "python": "Path of a Python to offer to executors and scripts. Can be repeated. Default: only "

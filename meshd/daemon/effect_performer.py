@@ -14,6 +14,7 @@ from meshd.core import (
     KeepEnvironments,
     OpenLink,
     PayloadOffered,
+    ProbeGpu,
     ReadRows,
     ReadTails,
     ReportJob,
@@ -108,6 +109,8 @@ class EffectPerformer:
                 self._start_task(self._read_for_node, keys)
             case FindPath():
                 self._start_task(self._find_path, effect)
+            case ProbeGpu(device=device) if ports.probe_gpu is not None:
+                self._start_task(ports.probe_gpu, device)
             case PayloadOffered():
                 self._post(effect)
             case _:

@@ -49,6 +49,8 @@ class NodePorts:
     """The function that sums the large forward steps of `clock`, up to its latest reading."""
     on_resident: Callable[[ResidentOrder], None] = lambda order: None
     """A callback that begins to carry out an order about a resident program."""
+    probe_gpu: Callable[[int], Awaitable[None]] | None = None
+    """The function that tries a withdrawn GPU again and posts the result, if the node has any."""
     probe_disk: Callable[[], int] | None = None
     """The blocking function that waits for a small write, and returns the disk's free bytes."""
     runs_awaiting_disk: Callable[[], Iterable[str]] = tuple

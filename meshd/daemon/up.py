@@ -199,6 +199,8 @@ async def _main(
             source = daemon.plan_source
             for line in source.warnings(shared.clock.now()) if source else ():
                 tell(f"meshd: warning: {line}")
+            for obstacle in daemon.gpus.obstacles:
+                tell(f"meshd: warning: {obstacle}; meshd doctor lists the GPUs that are offered")
             for problem in problems_at_start(daemon.context):
                 tell(f"meshd: warning: {problem.message}; {problem.advice}")
             if reset is None:

@@ -5,6 +5,7 @@ variables, `config.toml` in the daemon's home, and the defaults.
 """
 
 import os
+import re
 import stat
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -91,6 +92,9 @@ MEMORY_MB_MIN = 16
 
 MEMORY_MB_MAX = 1 << 26
 """Largest accepted value of the setting `memory`, in mebibytes, which is 64 TiB."""
+
+_GPU_LIST = re.compile(r"all|none|(\d+|GPU-[0-9a-f-]+)(,(\d+|GPU-[0-9a-f-]+))*")
+"""Pattern of the setting `gpus`."""
 
 Text = Annotated[str, Meta(max_length=1_024)]
 
@@ -194,6 +198,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     accelerator: Annotated[tuple[Accelerator, ...], Meta(max_length=8)] = ()
     """ONNX execution providers to offer to jobs, such as `cuda`; `cpu` offers none. By default,
     every provider that starts successfully is offered.
+    """
+    gpus: Text = "all"
+    """The NVIDIA GPUs to offer: `all`, `none`, or their UUIDs or indexes with commas between them.
+    The daemon's `CUDA_VISIBLE_DEVICES` narrows that further.
     """
     allow_command: bool = False
     """Whether to run shards of kind `command`, which can execute any program as the daemon's user,
@@ -565,6 +573,8 @@ def _out_of_range(config: Config) -> Iterator[tuple[str, str]]:
     if not _is_within(lambda each: each.memory_mb, config, MEMORY_MB_MIN, MEMORY_MB_MAX):
         sizes = f"from {MEMORY_MB_MIN}M to {MEMORY_MB_MAX >> 20}T"
         yield "memory", f"a size {sizes}, such as 8G, or that in MiB"
+    if not _GPU_LIST.fullmatch(config.gpus):
+        yield "gpus", "all, none, or UUIDs or indexes as nvidia-smi -L shows them, with commas"
     for key in AGES:
         age = getattr(config, key)
         if age and not _is_within(parse_duration, age, 1, RETENTION_MAX_NS):

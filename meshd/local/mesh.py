@@ -192,6 +192,8 @@ class LocalMesh:
         for daemon in stopped:
             saved = read_settings(daemon.home)
             hardware = self.layout.settings.get(daemon.name, {})
+            if daemon.home != self.daemons[0].home:  # Two daemons would lend one GPU twice.
+                hardware = {"gpus": "none", **hardware}
             flags[daemon.home] = {
                 **{key: value for key, value in hardware.items() if key not in saved},
                 **({} if saved else inherited),

@@ -10,6 +10,7 @@ from meshd.core import (
     BlobFailed,
     BlobStored,
     ElementsReceived,
+    GrantGpus,
     LetterArrived,
     LetterKept,
     LetterSettled,
@@ -94,6 +95,8 @@ class EventLog:
 
     def on_notification(self, notification: Notification) -> None:
         """Count a notification and add it to the buffer of recent events."""
+        if isinstance(notification, GrantGpus):
+            return
         now = self._clock.now()
         logged = is_logged(notification)
         if not logged and isinstance(notification, (ReportJob, BlobStored)):
@@ -195,6 +198,8 @@ class EventLog:
                 return stamped(
                     "job", job=shown, what=what, shard=shard, node=holder, code=code or None
                 )
+            case GrantGpus():
+                raise AssertionError("a grant concerns only the replica that has claimed it")
 
     def _note(self, code: str, fields: Mapping[str, str | float]) -> JsonObject:
         row = self._stamped(code, **{key: self._shown(key, fields[key]) for key in fields})

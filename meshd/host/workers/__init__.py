@@ -11,7 +11,8 @@ Read `pool.py` first, then `pipe.py` and `child/main.py`.
 | `pipe.py`             | defines the messages between the pool and a worker            |
 | `model_worker.py`     | starts and calls the long-lived worker of a served model      |
 | `model_calls.py`      | defines the messages between the daemon and a model worker    |
-| `accelerators.py`     | detects the GPUs and other accelerators that models can use   |
+| `accelerators.py`     | detects the execution providers that ONNX models can use      |
+| `gpus/`               | finds NVIDIA GPUs, lends them to runs, and watches them       |
 | `scratch.py`          | creates temporary folders that are cleaned up after a crash   |
 | `sandbox/`            | confines commands and the workers for ONNX and WebAssembly    |
 | `child/`              | runs inside a worker: ONNX models, WebAssembly and commands   |

@@ -10,17 +10,23 @@ from pathlib import Path
 
 from meshd.base.child_python import python_command
 from meshd.base.distribution import has_runtime
+from meshd.host.workers.gpus.devices import NVIDIA_ACCELERATORS
 
 PROBE_S = 120.0
 """Timeout of the subprocess that probes for accelerators."""
 
-_DRIVER_VARIABLES = ("LD_LIBRARY_PATH", "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES")
+_DRIVER_VARIABLES = ("LD_LIBRARY_PATH", "HIP_VISIBLE_DEVICES")
 """Environment variables that workers inherit so that they can find GPUs and their libraries."""
 
 
 def driver_environment() -> dict[str, str]:
     """Return the daemon's environment variables that select GPUs and locate their libraries."""
     return {name: os.environ[name] for name in _DRIVER_VARIABLES if name in os.environ}
+
+
+def usable_accelerators(offered: Iterable[str], *, has_gpu: bool) -> tuple[str, ...]:
+    """Return accelerators without those that need an NVIDIA GPU, unless there is one."""
+    return tuple(name for name in offered if has_gpu or name not in NVIDIA_ACCELERATORS)
 
 
 def serving_accelerators(offered: Iterable[str], named: Collection[str]) -> tuple[str, ...]:

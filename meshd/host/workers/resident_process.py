@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable
 from contextlib import AsyncExitStack, closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import msgspec
@@ -19,6 +19,7 @@ from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.workers.child.passing_errors import shortage_in
 from meshd.host.workers.child.watch import folder_use
+from meshd.host.workers.gpus.lender import GpuLender, GpuLoan
 from meshd.host.workers.pipe import LISTENING, STARTED, Assignment, ResidentFiles
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.prepared_commands import prepared_command
@@ -47,6 +48,7 @@ class ResidentHost:
     pythons: NodePythons
     post: Callable[[Event], None]
     node_name: str
+    gpus: GpuLender = field(default_factory=GpuLender)
 
 
 class ResidentProcess:
@@ -59,6 +61,7 @@ class ResidentProcess:
         self._until_stop = trio.CancelScope()
         self._worker: WorkerProcess | None = None
         """The worker, once it has been sent the command."""
+        self._loan = GpuLoan()
         self._cpu_s = 0.0
         self.code = ""
         """The code of an end that is not the program's own doing, or "" if there has been none."""
@@ -119,18 +122,20 @@ class ResidentProcess:
 
     async def _run_to_end(self, log: LogBatcher, channel: int) -> ShardFinished:
         ended = ShardFinished("", "ok")
+        lending = self._host.gpus.lend(self._order.shard.gpus)
         async with AsyncExitStack() as held:
             with self._until_stop:
                 lock = await held.enter_async_context(sole_use(self._folder))
+                self._loan = await held.enter_async_context(lending)
                 mark = mark_of(self._folder)
                 account = await trio.to_thread.run_sync(self._open_account)
                 files = ResidentFiles(bytes(self._folder), mark, log.writer, channel, lock, account)
                 self._worker = await self._start(held, files, log)
                 ended = await self._await_end(self._worker, log, account)
-            if self._until_stop.cancelled_caught and self._worker is not None:
+            if self._until_stop.cancelled_caught and self._worker and not self._loan.failure:
                 with trio.move_on_after(STOP_GRACE_S):
                     await self._worker.stop_command()
-        return ended
+        return self._loan.judge(ended)
 
     def _open_account(self) -> FolderAccount:
         order = self._order
@@ -158,6 +163,9 @@ class ResidentProcess:
         log.add(command.note)
         scratch = held.enter_context(scratch_folder("resident", host.pool.folder))
         worker = WorkerProcess(scratch / "0", host.pool.sandbox, for_commands=True)
+        self._loan.give_to(worker, self._until_stop.cancel)
+        if self._loan.failure is not None:
+            raise self._loan.failure
         host.pool.resident_workers.add(worker)
         held.callback(host.pool.resident_workers.discard, worker)
         held.push_async_callback(worker.kill)
@@ -175,7 +183,7 @@ class ResidentProcess:
                 self._host.post(ResidentStarted(self._order.run, account))
         if reply.code != "command-failed":
             return reply
-        advice = sandbox_advice(log.last_line(), worker.confinement)
+        advice = sandbox_advice(log.last_line(), worker.confinement, has_gpu=bool(worker.gpus))
         message = ": ".join(filter(None, (reply.message, log.last_line())))
         return replace(reply, message=message + advice)
 

@@ -22,12 +22,14 @@ from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.file_copy import append_file
 from meshd.host.adapters.timeouts import real_now
+from meshd.host.workers.accelerators import usable_accelerators
 from meshd.host.workers.batches import RunBatches
 from meshd.host.workers.checkpoint_watcher import CheckpointWatcher
 from meshd.host.workers.child.limits import out_of_memory
 from meshd.host.workers.child.passing_errors import shortage_in
 from meshd.host.workers.child.run_folder import text_end
 from meshd.host.workers.compiled_modules import CompiledModules
+from meshd.host.workers.gpus.lender import GpuLender, GpuLoan
 from meshd.host.workers.host_network import HostNetwork, NetworkUser
 from meshd.host.workers.output_files import store_outputs
 from meshd.host.workers.pipe import LISTENING, NOT_LOADED, UNLOADABLE, Assignment
@@ -84,6 +86,7 @@ class ShardRun:
     finish: Callable[[ShardFinished], None]
     network: HostNetwork
     batches: RunBatches
+    gpus: GpuLender
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
     has_live_logs: bool = True
@@ -107,6 +110,8 @@ class ShardRun:
     """The end of the stderr of a service's turn, once its program has ended."""
     peak_bytes: int | UnsetType = UNSET
     """The most that a model or a module was seen to hold, or UNSET before its first sample."""
+    loan: GpuLoan | None = None
+    """The loan of the run's GPUs, once they have passed their check."""
 
     def tail(self) -> str:
         """Post the program's new log output, and return the ends of what remains unposted."""
@@ -118,6 +123,22 @@ class ShardRun:
     def ended(self, code: str, message: str, wall_ns: Duration = 0) -> ShardFinished:
         """Return a `ShardFinished` for this run with the given code and no output."""
         return ShardFinished(self.shard.run, code, message, wall_ns=wall_ns)
+
+    async def with_gpus(
+        self, worker: WorkerProcess, attempt: Callable[[], Awaitable[ShardFinished]]
+    ) -> ShardFinished:
+        """Lend `worker` the run's GPUs, if any, while `attempt` runs the shard in it."""
+        if not self.shard.gpus or self.shard.kind == "wasm":  # A module cannot reach a GPU.
+            worker.gpus = ()
+            return await attempt()
+        warm = worker if self.shard.kind == "onnx" else None
+        try:
+            async with self.gpus.lend(self.shard.gpus, warm) as self.loan:
+                self.loan.give_to(worker, lambda: self.scope.cancel())
+                finished = await attempt()
+        except MeshError as error:
+            return self.ended(error.code, error.message)
+        return self.loan.judge(finished)
 
     async def run_in(self, worker: WorkerProcess) -> ShardFinished:
         """Run the shard in `worker` and return its result, without storing the output."""
@@ -139,7 +160,7 @@ class ShardRun:
                     self.shard,
                     files,
                     str(self.output),
-                    self.accelerators,
+                    usable_accelerators(self.accelerators, has_gpu=bool(worker.gpus)),
                     is_inline,
                     node_name=self.node_name,
                 )
@@ -177,10 +198,16 @@ class ShardRun:
     async def _unless_stopped(self, step: Callable[[], Awaitable[None]]) -> None:
         """Take a step before the program starts, and raise `MeshError` if the run is stopped."""
         with trio.CancelScope() as self.scope:
-            if not self.stopped:
+            if not self._interruption:
                 await step()
-        if self.stopped:
-            raise MeshError(*STOPPED)
+        if self._interruption:
+            raise MeshError(*self._interruption)
+
+    @property
+    def _interruption(self) -> tuple[str, str] | None:
+        """The code and message of a run that was stopped or has lost its GPU, or else None."""
+        failure = self.loan.failure if self.loan else None
+        return STOPPED if self.stopped else failure and (failure.code, failure.message)
 
     async def _assign_unloaded(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
         """Run a shard whose program the worker must load.
@@ -216,13 +243,13 @@ class ShardRun:
         """Run a command in its image or with its Python, building what the cache lacks."""
         async with contextlib.AsyncExitStack() as in_use:
             with trio.CancelScope() as self.scope:
-                if not self.stopped:
+                if not self._interruption:
                     command = await in_use.enter_async_context(
                         prepared_command(self.shard, task.files, self.pythons, blobs.verify_all)
                     )
                     self._log(command.note)
-            if self.stopped:
-                return self.ended(*STOPPED)
+            if self._interruption:
+                return self.ended(*self._interruption)
             await worker.send(task._replace(shard=command.shard), command.exposed, command.image)
             return await self._watch(worker)
 
@@ -316,7 +343,8 @@ class ShardRun:
 
         The worker's reply is ignored, so a program that then exits with 0 has not succeeded.
         """
-        if has_grace_period(self.shard.kind, self.shard.options):
+        has_failed = self.loan is not None and self.loan.failure is not None
+        if has_grace_period(self.shard.kind, self.shard.options) and not has_failed:
             is_awaited = self.shard.is_turn and not self.stopped
             with trio.move_on_after(TURN_GRACE_S if is_awaited else STOP_GRACE_S):
                 await worker.stop_command()
@@ -334,8 +362,8 @@ class ShardRun:
             self.peak_bytes = max(self.peak_bytes or 0, held_bytes)
             if added_bytes > shard.memory_bytes:
                 return out_of_memory(shard.memory_bytes)
-        if self.stopped:
-            return STOPPED
+        if self._interruption:
+            return self._interruption
         if limit.has_expired:
             return "wall-limit", f"it was killed at its limit of {shard.wall_ns / SECOND:g} s"
         return None

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from msgspec import UNSET
 
 from meshd.core import ShardFinished
+from meshd.core.gpus import GPU_MEMORY_LIMIT, GPU_SHORTAGE
 from meshd.core.shortage import (
     MEMORY_SHORTAGE,
     SHORTAGES,
@@ -24,7 +25,7 @@ from meshd.host.adapters.control_groups import kernel_counts, memory_use, task_r
 
 _OWN_OUTCOMES = (
     *("ok", "stopped", "memory-limit", "output-limit", "scratch-limit"),
-    *("open-files-limit", "fuel-limit", TASK_LIMIT),
+    *("open-files-limit", "fuel-limit", TASK_LIMIT, GPU_MEMORY_LIMIT, GPU_SHORTAGE),
 )
 """The outcomes that stand, whatever the kernel has done meanwhile. Workers check a success."""
 

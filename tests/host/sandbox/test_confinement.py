@@ -84,14 +84,15 @@ seen.append(worker("import socket; socket.socket()"))
 def test_only_a_worker_with_an_accelerator_gets_its_devices(observe) -> None:
     program = """
 policy.DEVICE_FOLDER = base / "dev"
-gpu = f"open('{made(base / 'dev/nvidia0')}', 'r+'); open('{made(base / 'dev/dri/card0')}', 'r+')"
+gpu = f"open('{made(base / 'dev/kfd')}', 'r+'); open('{made(base / 'dev/dri/card0')}', 'r+')"
 seen.append(worker(gpu))
 sandbox.accelerated = True
 seen.append(worker(gpu + "; import socket; socket.socket(socket.AF_UNIX)"))
 seen.append(worker(f"open('{made(base / 'dev/sda')}')"))
+seen.append(worker(f"open('{made(base / 'dev/nvidia0')}')"))  # only a grant gives that
 seen.append(worker("import socket; socket.socket()"))
 """
-    assert observe("basic", program) == [False, True, False, False]
+    assert observe("basic", program) == [False, True, False, False, False]
 
 
 def test_strict_holds_without_namespaces(observe) -> None:

@@ -232,8 +232,11 @@ class Worker:
         except OSError as error:  # a disk error, since malformed inputs raise MeshError
             message = f"a worker cannot read or write: {error}"
             finished = ShardFinished(shard.run, "store-failed", message)
-        except MemoryError:
-            finished = ShardFinished(shard.run, *limits.out_of_memory(shard.memory_bytes))
+        except MemoryError as error:
+            reason = limits.out_of_memory(shard.memory_bytes)
+            if shard.gpus and isinstance(error, limits.GpuMemoryError):
+                reason = limits.out_of_gpu_memory(shard.gpus.memory_mb)
+            finished = ShardFinished(shard.run, *reason)
         finished = replace(finished, wall_ns=time.perf_counter_ns() - begun)
         if self.kept and not (finished.code == "ok" and self.kept.look_unchanged()):
             self.kept = None

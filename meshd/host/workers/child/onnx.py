@@ -1,5 +1,6 @@
 """Loads and runs ONNX models deterministically, on one CPU thread or on an accelerator."""
 
+import re
 import sys
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import redirect_stdout, suppress
@@ -14,6 +15,7 @@ from meshd.host.workers.child import arrays, limits
 from meshd.host.workers.child.arrays import Array
 from meshd.host.workers.child.model_cache import ModelCache
 from meshd.host.workers.child.onnx_runtime import bindings, onnxruntime
+from meshd.host.workers.gpus.devices import NVIDIA_ACCELERATORS
 from protocols.errors import MeshError
 from protocols.features import best_first
 from protocols.jobspec import ANY_ACCELERATOR, CPU
@@ -36,6 +38,11 @@ REFUSALS = (
     ValueError,
 )
 """The exceptions that onnxruntime raises for an invalid model or input."""
+
+_NO_GPU_MEMORY = re.compile(
+    r"CUDA.*out of memory|_ALLOC_FAILED|allocate memory for requested buffer|Available memory of"
+)
+"""Pattern of the errors of CUDA, its libraries and onnxruntime's arena, which only GPUs have."""
 
 
 class OnnxRunner:
@@ -80,6 +87,8 @@ class OnnxRunner:
         session = self._sessions.get((key, accelerators))
         if session is None:
             model = model_file()
+            if accelerators[0] in NVIDIA_ACCELERATORS:  # The shard was promised that memory.
+                self._sessions = ModelCache()
             session = first_session(model, accelerators, threads)
             size = sum(file.stat().st_size for file in model.parent.rglob("*"))
             self._sessions.keep((key, accelerators), session, size)
@@ -278,6 +287,8 @@ def _as_arrays(name: str, value: object) -> dict[str, Array]:
 
 
 def _raise_if_memory(error: Exception) -> None:
+    if _NO_GPU_MEMORY.search(str(error)):
+        raise limits.GpuMemoryError from None
     if limits.is_out_of_memory(str(error)):
         raise MemoryError from None
 

@@ -1,4 +1,4 @@
-"""Tells a program that has failed in the sandbox which option of its node would have helped.
+"""Tells a program that has failed in the sandbox which option would have helped.
 
 A program's errors arrive as text, so the advice is a guess. It decides nothing.
 """
@@ -30,6 +30,17 @@ _MISSING = re.compile(
 _ABSOLUTE_PATH = re.compile(r"""(?<![^\s'"`\u2018=(])/[^\s'"`\u2019:,;)]+""")
 """Pattern of an absolute path in a message."""
 
+_NO_GPU = re.compile(
+    r"no (cuda|nvidia|gpu)[\w -]{0,20}(device|driver|gpu)|\bno gpus?\b|cuda_?error_?no_?device"
+    r"|(cuda|gpus?) (is |are )?(not |un)available|libcuda\.so|libnvidia-ml\.so|/dev/nvidia"
+    r"|nvidia-smi|driver version is insufficient|cuda\.is_available|initialize NVML|cuInit",
+    re.IGNORECASE,
+)
+"""Pattern of the errors that CUDA, its libraries and `nvidia-smi` give if they find no GPU."""
+
+_GPU = " (it was given no GPU; ask for one with --gpus 1, or with gpus = 1 in [limits])"
+"""The advice for a program that lacks a GPU."""
+
 _FILES = "give it a folder or a device of the node with `meshd up --share PATH` or PATH:rw"
 """The advice for a program that lacks a file."""
 
@@ -37,8 +48,10 @@ _NETWORK = "give it the node's network with `meshd up --sandbox basic`"
 """The advice for a program that lacks the network."""
 
 
-def sandbox_advice(errors: str, confinement: Confinement | None) -> str:
+def sandbox_advice(errors: str, confinement: Confinement | None, *, has_gpu: bool = False) -> str:
     """Return the text to append to a program's `errors`, or "" if the sandbox is not suspected."""
+    if not has_gpu and _NO_GPU.search(errors):
+        return _GPU
     if confinement is None or confinement.level == "off":
         return ""
     is_denied = bool(_DENIED.search(errors))

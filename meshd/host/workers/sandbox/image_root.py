@@ -37,6 +37,9 @@ from protocols.jobspec import SHM_MB
 LASTING_FOLDER = "meshd-folder"
 """Name of the folder, in the root of an image, at which a resident program's folder is mounted."""
 
+DRIVER_FOLDER = "meshd-driver"
+"""Name of the read-only folder, in the root of an image, with the libraries of the GPUs' driver."""
+
 _NETWORK_FILES = ("hosts", "resolv.conf")
 """The files in /etc that a command gets from the node, to resolve names such as localhost."""
 
@@ -57,6 +60,8 @@ class ImageRoot(msgspec.Struct, frozen=True):
     """The size of /dev/shm, in mebibytes."""
     stop_signal: int = signal.SIGTERM.value
     """The signal that asks the command to end."""
+    driver_files: tuple[bytes, ...] = ()
+    """The node's files that the command finds in `DRIVER_FOLDER`."""
 
     @property
     def own_working_dir(self) -> Path:
@@ -70,6 +75,7 @@ class ImageRoot(msgspec.Struct, frozen=True):
             "sys",
             "dev",
             "etc",
+            DRIVER_FOLDER,
             *(path.name for path in self.own_working_dir.glob("*")),
         }
 
@@ -85,6 +91,7 @@ class ImageMounts:
 
     def __init__(self, image: ImageRoot, folder: Path, lasting: bytes = b"") -> None:
         self._lasting = os.fsdecode(lasting)
+        self._driver_files = [Path(os.fsdecode(path)) for path in image.driver_files]
         self._user = image.user
         self._shm_mb = image.shm_mb
         self._tree = Path(os.fsdecode(image.tree))
@@ -102,6 +109,8 @@ class ImageMounts:
         self._make_folder(Path(resolve_inside(self._tree, "tmp"))).chmod(0o1777)
         if self._lasting:
             self._make_folder(Path(LASTING_FOLDER))
+        if self._driver_files:
+            self._make_folder(Path(DRIVER_FOLDER))
         settings = self._make_folder(Path(resolve_inside(self._tree, "etc")))
         for name in _NETWORK_FILES:
             with suppress(FileNotFoundError):
@@ -117,6 +126,8 @@ class ImageMounts:
             _overlay(lower, self._folder, self._scratch / "work-job", root / self._working_dir)
         if self._lasting:
             bind(Path(self._lasting), root / LASTING_FOLDER, is_writable=True)
+        if self._driver_files:
+            _mount_files(self._driver_files, root / DRIVER_FOLDER)
         bind(Path("/proc"), root / "proc", is_writable=not is_strict)
         bind(Path("/sys"), root / "sys", is_writable=False)
         _mount_devices(root / "dev", self._shm_mb)
@@ -181,6 +192,15 @@ def _bind_entries(source: Path, target: Path) -> None:
         else:
             (place.mkdir if entry.is_dir() else place.touch)()
             bind(entry, place, is_writable=False)
+
+
+def _mount_files(files: Sequence[Path], folder: Path) -> None:
+    """Make a folder read-only, with nothing in it but `files`, whose links are followed."""
+    call("mount", b"meshd", bytes(folder), b"tmpfs", 0, b"mode=755")
+    for file in files:
+        (folder / file.name).touch()
+        bind(file, folder / file.name, is_writable=False)
+    bind(folder, folder, is_writable=False)
 
 
 def _mount_devices(folder: Path, shm_mb: int) -> None:

@@ -8,6 +8,7 @@
 
 The workers that run ONNX and WebAssembly get no shares and no sockets, unless the level is `off`.
 A command with a container image sees that image in place of the machine's files, at every level.
+A process reaches only the NVIDIA GPUs that its run has been lent.
 """
 
 import os
@@ -27,6 +28,13 @@ from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.laboratory_folder import LaboratoryFolder
 from meshd.host.config import SandboxLevel
 from meshd.host.workers.accelerators import driver_environment
+from meshd.host.workers.gpus.devices import (
+    SHARED_DEVICES,
+    Gpu,
+    driver_files,
+    driver_search_path,
+    is_own_device,
+)
 from meshd.host.workers.sandbox import seccomp
 from meshd.host.workers.sandbox.confinement import SHARED_MEMORY, Confinement
 from meshd.host.workers.sandbox.image_root import ImageRoot
@@ -50,8 +58,11 @@ UNCONFINED_ADVICE = "to run them with all of your rights, start it with --sandbo
 DEVICE_FOLDER = Path("/dev")
 """The folder that holds the machine's devices."""
 
-_DEVICE_NAMES = ("nvidia*", "dri", "kfd", "accel", "dxg", "nvhost*", "nvmap", "nvgpu", "davinci*")
-"""Patterns for the names in /dev of GPUs and neural processors."""
+_DEVICE_NAMES = ("dri", "kfd", "accel", "dxg", "davinci*")
+"""Patterns for the names in /dev of other vendors' GPUs and neural processors."""
+
+_KERNEL_CONTROLS = ("/proc/sys/kernel/core_pattern", "/proc/sysrq-trigger")
+"""Files in /proc with which a program that may write to them controls the whole machine."""
 
 _LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db")
 """The entries of a home that are hidden even if they are symbolic links to another place."""
@@ -91,7 +102,7 @@ class Sandbox:
         self.shares = tuple(map(Share.parse, share))
         self.is_local = is_local
         self.accelerated = False
-        """Whether the workers for ONNX may use the machine's accelerators."""
+        """Whether the workers for ONNX may use the accelerators of vendors other than NVIDIA."""
         self._hidden: dict[bytes, None] = {}
         self._homes: dict[bytes, int] = {}
         """The inode number that each daemon's home had when the daemon started."""
@@ -142,13 +153,16 @@ class Sandbox:
         finally:
             del self._homes[real]
 
-    def for_command(self, folder: Path, exposed: Iterable[Path] = ()) -> Confinement | None:
+    def for_command(
+        self, folder: Path, exposed: Iterable[Path] = (), gpus: Sequence[Gpu] = ()
+    ) -> Confinement | None:
         """Return the confinement of a command, or None if commands run unconfined.
 
         Args:
             folder: The command's own folder.
             exposed: Further folders that this run may read but not change, such as another
                 interpreter or an environment that is cached in the daemon's home.
+            gpus: The GPUs that the command may use.
 
         Raises:
             MeshError: "command-not-allowed" if the level cannot be enforced.
@@ -159,10 +173,11 @@ class Sandbox:
         if enforcement.commands == "refused":
             message = f"this node cannot confine commands, as {enforcement.obstacle}"
             raise MeshError("command-not-allowed", f"{message}; {UNCONFINED_ADVICE}")
-        confinement = self._confinement(self.level, folder, [*exposed])
-        return _without_private(self._with_shares(confinement))
+        driver = [gpus[0].libraries, *driver_search_path()] if gpus else []
+        confinement = self._confinement(self.level, folder, [*exposed, *driver])
+        return _with_gpus(_without_private(self._with_shares(confinement)), gpus)
 
-    def for_image(self, folder: Path, image: ImageRoot) -> Confinement:
+    def for_image(self, folder: Path, image: ImageRoot, gpus: Sequence[Gpu] = ()) -> Confinement:
         """Return the confinement of a command that runs in an image, with `folder` as its own.
 
         Raises:
@@ -176,10 +191,10 @@ class Sandbox:
             os.fsencode(os.path.realpath(folder)),
             hidden=(*self._hidden,),
             has_landlock=self.level == "strict" and not kernel_support().landlock_obstacle,
-            image=image,
+            image=replace(image, driver_files=driver_files(gpus)),
             own_network=self.level == "strict",
         )
-        return self._with_shares(confinement)
+        return _with_gpus(self._with_shares(confinement), gpus)
 
     def without_network(self, confinement: Confinement | None, folder: Path) -> Confinement:
         """Return a command's confinement, which may be None, without the node's network.
@@ -198,20 +213,25 @@ class Sandbox:
             return replace(confinement, level="strict")
         return replace(confinement, own_network=True)
 
-    def for_runtime(self, folder: Path, *, may_write: bool = True) -> Confinement | None:
+    def for_runtime(
+        self, folder: Path, *, may_write: bool = True, gpus: Sequence[Gpu] = ()
+    ) -> Confinement | None:
         """Return the confinement of a worker for ONNX or WebAssembly, or None if it has none.
 
         Args:
             folder: The worker's own folder.
             may_write: Whether the worker may change its own folder.
+            gpus: The GPUs that the worker may use.
         """
         if self.enforcement.runtimes == "off":
             return None
         libraries = driver_environment().get("LD_LIBRARY_PATH", "").split(os.pathsep)
+        libraries += [gpu.libraries for gpu in gpus]
         confinement = self._confinement("strict", folder, [*filter(os.path.isabs, libraries)])
+        devices = _devices(_DEVICE_NAMES if self.accelerated else ()) + _gpu_devices(gpus)
         return replace(
             _without_private(confinement),
-            devices=_devices() if self.accelerated else (),
+            devices=(*devices, b"/proc/self/task") if devices else (),  # CUDA names its threads.
             may_write=may_write,
             is_command=False,
             own_network=not seccomp.is_supported(),
@@ -236,10 +256,14 @@ class Sandbox:
 
     @cached_property
     def _shared(self) -> Confinement:
-        """The paths and links of the shares, as they were when the daemon started."""
-        writable = [share.real for share in self.shares if share.is_writable]
+        """The paths and links of the shares, as they were when the daemon started.
+
+        A GPU's own device is left out, since only the run to which it is lent may have it.
+        """
+        shares = [share for share in self.shares if not is_own_device(share.real)]
+        writable = [share.real for share in shares if share.is_writable]
         caches = [path for path in _caches() if any(map(path.is_relative_to, writable))]
-        read_only = [share.path for share in self.shares if not share.is_writable]
+        read_only = [share.path for share in shares if not share.is_writable]
         return Confinement(
             self.level,
             None,
@@ -374,10 +398,30 @@ def _is_device(path: bytes) -> bool:
     return is_in_folder or file.is_char_device() or file.is_block_device()
 
 
-def _devices() -> tuple[bytes, ...]:
-    """Return the accelerators' devices, and the folder in which CUDA names its threads."""
-    found = _resolved(path for name in _DEVICE_NAMES for path in DEVICE_FOLDER.glob(name))
-    return (*found, b"/proc/self/task")
+def _with_gpus(confinement: Confinement, gpus: Sequence[Gpu]) -> Confinement:
+    """Give a command some GPUs and /proc, where CUDA names its threads in any of the processes.
+
+    Raises:
+        MeshError: "command-not-allowed" if that would let it change the kernel's settings.
+    """
+    if not gpus:
+        return confinement
+    if confinement.namespace is None and any(os.access(each, os.W_OK) for each in _KERNEL_CONTROLS):
+        message = (
+            "this node cannot give a command a GPU, as it has no namespaces to keep /proc/sys "
+            "from it; run the daemon as a user other than root, or allow it user namespaces"
+        )
+        raise MeshError("command-not-allowed", message)
+    return replace(confinement, devices=(*_gpu_devices(gpus), b"/proc"))
+
+
+def _gpu_devices(gpus: Sequence[Gpu]) -> tuple[bytes, ...]:
+    own = [gpu.device for gpu in gpus if gpu.device]
+    return _devices([*SHARED_DEVICES, *own]) if gpus else ()
+
+
+def _devices(patterns: Iterable[str]) -> tuple[bytes, ...]:
+    return _resolved(path for pattern in patterns for path in DEVICE_FOLDER.glob(pattern))
 
 
 def _import_root() -> Path:

@@ -48,7 +48,7 @@ class CallSupervisor:
             "linkat": partial(self.memory.link, old=1, new=3),
             "unlink": partial(self.memory.unlink, index=0),
             "unlinkat": partial(self.memory.unlink, index=1),
-            "socket": unix_sockets.create,
+            "socket": partial(unix_sockets.create, confinement=confinement),
             "bind": partial(unix_sockets.bind, confinement=confinement),
             "connect": partial(unix_sockets.connect, confinement=confinement),
         }

@@ -4,6 +4,8 @@ Python's `multiprocessing` needs them for its fork server and its managers. Land
 where a socket connects, so the command never holds one that could connect: `socket` gives it one
 end of a closed pair, which `bind` and `connect` replace with a listening or a connected socket.
 Calls with any other address can thus be left to the kernel, whatever the command changes meanwhile.
+
+A command with a GPU also gets the packet socket on which CUDA listens as it starts.
 """
 
 import errno
@@ -20,24 +22,35 @@ from meshd.host.workers.sandbox.notifications import Notification, location_of, 
 _ADDRESS_BYTES = 110
 """The size of a `struct sockaddr_un`."""
 
+_CUDA_ADDRESS = socket.AF_UNIX.to_bytes(2, sys.byteorder) + b"\0cuda-"
+"""The start of the abstract addresses on which CUDA listens."""
+
 
 class BacklogFull(Exception):
     """A blocking `connect` must be retried, because its server has too many pending connections."""
 
 
-def create(asked: Notification) -> int:
+def create(asked: Notification, confinement: Confinement) -> int:
     """Perform `socket` for the family AF_UNIX."""
     kind = asked.integer(1)
-    if kind & ~(os.O_NONBLOCK | os.O_CLOEXEC) != socket.SOCK_STREAM:
+    plain = kind & ~(os.O_NONBLOCK | os.O_CLOEXEC)
+    if plain != socket.SOCK_STREAM and not (plain == socket.SOCK_SEQPACKET and confinement.devices):
         raise refusal(errno.EACCES)
-    placeholder, peer = socket.socketpair()
+    placeholder, peer = socket.socketpair(socket.AF_UNIX, plain)
     with placeholder, peer:
         return _give(asked, placeholder, kind)
 
 
 def bind(asked: Notification, confinement: Confinement) -> int | None:
     """Perform `bind` for a path, or return None for an address of another family."""
-    if (path := _path(asked)) is None:
+    address = _address(asked)
+    if confinement.devices and address.startswith(_CUDA_ADDRESS):
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
+            server.bind(address[2:])
+            server.listen()
+            _give(asked, server, asked.flags_of(asked.integer(0)), asked.integer(0))
+        return 0
+    if (path := _path(address)) is None:
         return None
     if not path.startswith(b"/"):
         path = location_of(asked.find(b"")) + b"/" + path
@@ -52,7 +65,7 @@ def bind(asked: Notification, confinement: Confinement) -> int | None:
 
 def connect(asked: Notification, confinement: Confinement) -> int | None:
     """Perform `connect` for a path, or return None for an address of another family."""
-    if (path := _path(asked)) is None:
+    if (path := _path(_address(asked))) is None:
         return None
     server = asked.find(path)
     if not any(is_within(location_of(server), each) for each in confinement.own_folders):
@@ -66,12 +79,15 @@ def connect(asked: Notification, confinement: Confinement) -> int | None:
     return 0
 
 
-def _path(asked: Notification) -> bytes | None:
-    """Return the path in a call's address, or None if that is not of the family AF_UNIX."""
+def _address(asked: Notification) -> bytes:
     try:
-        address = asked.data(1, min(max(0, asked.integer(2)), _ADDRESS_BYTES))
+        return asked.data(1, min(max(0, asked.integer(2)), _ADDRESS_BYTES))
     except OSError:  # The kernel reports a bad pointer itself.
-        return None
+        return b""
+
+
+def _path(address: bytes) -> bytes | None:
+    """Return the path in an address, or None if that is not of the family AF_UNIX."""
     if int.from_bytes(address[:2], sys.byteorder) != socket.AF_UNIX:
         return None
     if not (path := address[2:].partition(b"\0")[0]):  # The whole machine shares abstract names.
