@@ -1,5 +1,6 @@
 """The GPUs that work asks for, and those that a node advertises."""
 
+from collections.abc import Sequence
 from functools import lru_cache
 from typing import Annotated, NamedTuple
 
@@ -8,6 +9,12 @@ from msgspec import Meta
 
 GPUS = "gpus."
 """Prefix of the feature `gpus.COUNT.MB`: a node's healthy GPUs, and the memory of the largest."""
+
+INSTALLED_GPUS = "gpus.installed."
+"""Prefix of the feature `gpus.installed.COUNT.MB`: all GPUs of a node that has withdrawn some."""
+
+GPU_ACCELERATORS = ("cuda", "tensorrt")
+"""The accelerators on which a model takes one of its node's GPUs."""
 
 GPUS_MAX = 64
 """Maximum number of GPUs that a node offers, and so that one run can ask for."""
@@ -25,6 +32,10 @@ class GpuDemand(NamedTuple):
     gpus: int = 0
     memory_mb: int = 0
     """The mebibytes of a part of one GPU, or 0 for whole GPUs."""
+
+    def describe(self) -> str:
+        """Return words such as "2 GPUs" or "4,096 MB of a GPU"."""
+        return f"{self.memory_mb:,} MB of a GPU" if self.memory_mb else _counted(self.gpus)
 
 
 class GpuUse(msgspec.Struct, frozen=True, array_like=True):
@@ -49,6 +60,29 @@ class NodeGpus(NamedTuple):
     memory_mb: int = 0
     """The memory of the largest, in mebibytes."""
 
+    @classmethod
+    def of(cls, sizes_mb: Sequence[int]) -> NodeGpus:
+        """Summarize the GPUs with these amounts of memory."""
+        return cls(len(sizes_mb), max(sizes_mb, default=0))
+
+    def can_serve(self, demand: GpuDemand) -> bool:
+        """Return whether a run fits on these GPUs while nothing else uses them."""
+        return demand.gpus <= self.gpus and demand.memory_mb <= self.memory_mb
+
+    def runs_at_once(self, demand: GpuDemand) -> int:
+        """Return how many runs that need GPUs fit, if all GPUs are as large as the largest."""
+        parts = self.memory_mb // demand.memory_mb if demand.memory_mb else 1
+        return self.gpus // demand.gpus * parts
+
+    def describe(self) -> str:
+        """Return words such as "no GPU" or "2 GPUs of 81,920 MB"."""
+        return f"{_counted(self.gpus)} of {self.memory_mb:,} MB" if self.gpus else "no GPU"
+
+    def features_among(self, installed: NodeGpus) -> tuple[str, ...]:
+        """Return the features of a node whose other `installed` GPUs are withdrawn."""
+        total = f"{INSTALLED_GPUS}{installed.gpus}.{installed.memory_mb}"
+        return self.features if self == installed else (*self.features, total)
+
     @property
     def features(self) -> tuple[str, ...]:
         """The features that advertise these GPUs, which are none for a node without any."""
@@ -56,10 +90,19 @@ class NodeGpus(NamedTuple):
 
 
 @lru_cache(FEATURE_LISTS_MAX)
-def gpus_in(features: tuple[str, ...]) -> NodeGpus:
-    """Return the GPUs that a node advertises among its features."""
+def gpus_in(features: tuple[str, ...], prefix: str = GPUS) -> NodeGpus:
+    """Return the healthy GPUs that a node advertises among its features."""
     for name in features:
-        count, _, memory_mb = name.removeprefix(GPUS).partition(".")
-        if name.startswith(GPUS) and count.isdecimal() and memory_mb.isdecimal():
+        count, _, memory_mb = name.removeprefix(prefix).partition(".")
+        if name.startswith(prefix) and count.isdecimal() and memory_mb.isdecimal():
             return NodeGpus(min(int(count), GPUS_MAX), min(int(memory_mb), GPU_MEMORY_MB_MAX))
     return NodeGpus()
+
+
+def installed_gpus_in(features: tuple[str, ...]) -> NodeGpus:
+    """Return all GPUs that a node advertises, including those that it has withdrawn."""
+    return max(gpus_in(features), gpus_in(features, INSTALLED_GPUS))
+
+
+def _counted(gpus: int) -> str:
+    return "1 GPU" if gpus == 1 else f"{gpus} GPUs"

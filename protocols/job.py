@@ -39,6 +39,7 @@ from protocols.bounds import (
     WorkNanoseconds,
 )
 from protocols.files import FileName
+from protocols.gpus import GPUS_MAX
 from protocols.guard import InputsDigest, Members
 from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOptions
 from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt
@@ -49,6 +50,7 @@ from protocols.sketch import Sketch
 OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
 """The CID of the tar archive of a program's other files in `out/`, or () if it left none."""
 
+GpuCount: TypeAlias = Annotated[int, Meta(ge=0, le=GPUS_MAX)]
 Cores: TypeAlias = Annotated[int, Meta(ge=1, le=SLOTS_MAX)]
 """The number of slots that one shard occupies."""
 
@@ -89,7 +91,7 @@ class Probe(LastFieldOptional, frozen=True, tag="probe"):
     The node reserves a slot until an offer arrives or `hold_ns` has passed.
     """
 
-    optional_items = 3
+    optional_items = 6
 
     ask: Nanoseconds
     """An id that is unique among the sender's probes, which the `Bid` echoes."""
@@ -107,6 +109,12 @@ class Probe(LastFieldOptional, frozen=True, tag="probe"):
     """The memory that each shard reserves, in mebibytes, or None if it reserves none."""
     user: Name | None = None
     """The user whose work it is, or None for the owner of the coordinator's node."""
+    gpus: GpuCount | None = None
+    """Number of GPUs that each shard needs, or None if it needs none."""
+    gpu_memory_mb: Count | None = None
+    """The part of one GPU that each shard needs, in mebibytes, or None for whole GPUs."""
+    is_gpu_optional: bool | None = None
+    """True if the shards run on the CPU where no GPU can be had. Omitted otherwise."""
 
 
 class Bid(msgspec.Struct, frozen=True, array_like=True, tag="bid"):
@@ -133,7 +141,7 @@ class Bid(msgspec.Struct, frozen=True, array_like=True, tag="bid"):
 class Steal(LastFieldOptional, frozen=True, tag="steal"):
     """A work-stealing request, with which an idle node asks a busy one for a queued shard."""
 
-    optional_items = 3
+    optional_items = 5
 
     kinds: Annotated[tuple[Name, ...], Meta(max_length=8)]
     """The kinds of work that the idle node can run, such as "onnx"."""
@@ -145,6 +153,10 @@ class Steal(LastFieldOptional, frozen=True, tag="steal"):
     """Maximum memory that the shard may reserve, in mebibytes, or None if no limit is known."""
     work_ns: Nanoseconds | None = None
     """Maximum run time, multiplied by slots, that the node has power for, or None if ample."""
+    gpus: GpuCount | None = None
+    """Maximum number of whole GPUs that the shard may need, or None from a node without any."""
+    gpu_memory_mb: Count | None = None
+    """Maximum part of one GPU that the shard may need, in mebibytes, or None for no part."""
 
 
 class Yield(msgspec.Struct, frozen=True, array_like=True, tag="yield"):

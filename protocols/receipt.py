@@ -6,15 +6,17 @@ A batch of receipts can share one signature, over the root of a Merkle tree.
 from collections.abc import Sequence
 from functools import reduce
 from hashlib import sha256
+from operator import attrgetter
 from typing import Annotated, ClassVar
 
 import msgspec
 from msgspec import Meta
-from msgspec.structs import replace
+from msgspec.structs import astuple
 
 from protocols.appended import LastFieldOptional, shortened
 from protocols.bounds import Cid_, Count, Epoch, Job_, Nanoseconds, Node_, ShardIndex
 from protocols.errors import MALFORMED, ProtocolError
+from protocols.gpus import GpuUse
 from protocols.jobspec import Accelerator
 from protocols.record import Signer, Verifier
 
@@ -76,8 +78,13 @@ class WorkReceipt(LastFieldOptional, frozen=True):
     The proof is the concatenated sibling hashes on the path from the receipt's leaf to the signed
     root. The leaf is the hash of all encoded bytes of the receipt that precede the proof.
     """
+    gpu_use: GpuUse | None = None
+    """What the run's GPUs have measured, or None if it had none.
 
-    optional_items: ClassVar[int] = 2
+    A proof must end the encoded bytes, so a receipt with this field is signed alone.
+    """
+
+    optional_items: ClassVar[int] = 3
 
 
 class SignedReceipt(msgspec.Struct, frozen=True, array_like=True):
@@ -106,13 +113,14 @@ def sign_batch(receipts: Sequence[WorkReceipt], signer: Signer) -> list[SignedRe
     """Sign several receipts with one signature, over the root of their Merkle tree.
 
     Each receipt gets its own Merkle proof, so it can be verified without the others. A batch of one
-    receipt is signed in the ordinary way.
+    receipt, or one with the use of GPUs, is signed receipt by receipt.
     """
     depth = (len(receipts) - 1).bit_length()
-    if not depth:
-        return [sign_receipt(receipts[0], signer)]
+    if not depth or any(map(attrgetter("gpu_use"), receipts)):
+        return [sign_receipt(each, signer) for each in receipts]
     blank = bytes(depth * _HASH_BYTES)
-    data = [msgspec.msgpack.encode(replace(each, proof=blank))[: -len(blank)] for each in receipts]
+    fields = [(*astuple(each)[:-2], blank) for each in receipts]
+    data = [msgspec.msgpack.encode(each)[: -len(blank)] for each in fields]
     level = [_leaf(data[number % len(data)]) for number in range(1 << depth)]
     for height in range(depth):
         data = [each + level[number >> height ^ 1] for number, each in enumerate(data)]

@@ -46,6 +46,8 @@ class ResidentState(StrEnum):
     """The latest version was ordered, and the node has not confirmed it or switched to it yet."""
     FETCHING = "fetching"
     """The node is downloading the program's files."""
+    WAITING = "waiting"
+    """The program waits for its GPUs. The report's `error` says why."""
     PROVING = "proving"
     """The version runs, but has not yet run long enough to count as healthy."""
     RUNNING = "running"
@@ -82,12 +84,12 @@ class ResidentState(StrEnum):
     @property
     def is_rolling_out(self) -> bool:
         """Whether the node is on its way to running the latest version."""
-        return self in (self.HELD, self.ORDERED, self.FETCHING, self.PROVING)
+        return self in (self.HELD, self.ORDERED, self.FETCHING, self.WAITING, self.PROVING)
 
     @property
     def is_on_trial(self) -> bool:
         """Whether a canary has taken its order, and has neither proven nor rejected it."""
-        return self in (self.FETCHING, self.PROVING, self.BACKOFF)
+        return self in (self.FETCHING, self.WAITING, self.PROVING, self.BACKOFF)
 
     @property
     def runs_proven_version(self) -> bool:
@@ -195,7 +197,7 @@ class ResidentReport(msgspec.Struct, frozen=True, array_like=True, tag="residing
     restarts: Count = 0
     """Number of failures of all versions."""
     error: Annotated[str, Meta(max_length=ERROR_CHARS_MAX)] = ""
-    """The last failure."""
+    """The last failure, or the reason why the program waits for GPUs."""
     log: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] = ""
     """The end of the program's output."""
     takeover: Nanoseconds = 0

@@ -126,6 +126,7 @@ from meshd.core.signals import (
     BlobUnwanted,
     BlobWanted,
     ClockMeasured,
+    GpusChanged,
     LinkLost,
     LinkReady,
     MessageReceived,
@@ -270,6 +271,8 @@ Effect: TypeAlias = (
     | ReadRows
     | ProbeGpu
     | GrantGpus
+    | GpusClaimed
+    | GpusReleased
     | OutputsResolved
     | WriteBlob
     | ReleaseBlob

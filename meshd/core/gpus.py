@@ -14,6 +14,22 @@ GPU_SHORTAGE = "gpu-shortage"
 GPU_MEMORY_LIMIT = "gpu-memory-limit"
 """The code of a run that has used more of a GPU's memory than it was given."""
 
+TOO_FEW_GPUS = "too-few-gpus"
+"""The code with which a node declines work that needs more GPUs, or a larger one, than it has."""
+
+GPUS_RESERVED = "gpus-reserved"
+"""The code with which a node declines work whose GPUs are claimed by programs that do not end."""
+
+GPU_REFUSALS = {
+    TOO_FEW_GPUS: "the node has too few GPUs, or too small ones",
+    GPU_SHORTAGE: "a GPU of the node is sick, or another program holds its memory",
+    GPUS_RESERVED: "resident programs or served models have reserved the node's GPUs",
+}
+"""The description of each reason why a run cannot have GPUs, by its code."""
+
+RESIDENT_CLAIM = "resident."
+"""Prefix of the names of resident programs' claims, which the node makes and answers itself."""
+
 
 @dataclass(frozen=True, slots=True)
 class GpuGrant:
@@ -47,7 +63,8 @@ class GpuProbed:
 class GpusClaimed:
     """A request for GPUs for a served model's replica, which the node answers with `GrantGpus`.
 
-    The claim waits for running shards, and lasts until `GpusReleased`.
+    The claim waits for running shards, and lasts until `GpusReleased`. It is refused at once if
+    other claims or sick GPUs are in its way. A claim with another demand replaces its namesake.
     """
 
     claim: str

@@ -7,6 +7,7 @@ and the simulator therefore judge a run by the kernel's counters, and not by its
 
 from typing import NamedTuple
 
+from meshd.core.gpus import GPU_REFUSALS, GPU_SHORTAGE
 from protocols.errors import MeshError
 
 MEMORY_SHORTAGE = "memory-shortage"
@@ -18,8 +19,9 @@ TASK_SHORTAGE = "task-shortage"
 SHORTAGES = {
     MEMORY_SHORTAGE: "the node ran out of memory",
     TASK_SHORTAGE: "the node could start no more processes or threads",
+    GPU_SHORTAGE: GPU_REFUSALS[GPU_SHORTAGE],
 }
-"""The description of each shortage, by its code. Both are temporary faults."""
+"""The description of each shortage, by its code. All are temporary faults."""
 
 TASK_LIMIT = "task-limit"
 """The code of a run that has had more processes and threads than its node allows one run."""

@@ -256,6 +256,11 @@ class ClockMeasured:
 
 
 @dataclass(frozen=True, slots=True)
+class GpusChanged:
+    """A signal that a GPU's health or a claim on GPUs has changed."""
+
+
+@dataclass(frozen=True, slots=True)
 class OutagesChanged:
     """A signal that a planned outage was added or cancelled, or that one has reached a new step."""
 
@@ -335,6 +340,7 @@ Signal: TypeAlias = (
     | RoutesChanged
     | ClockMeasured
     | OutagesChanged
+    | GpusChanged
     | BlobStored
     | BlobWanted
     | BlobPushed

@@ -4,7 +4,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-AwaitedResource: TypeAlias = Literal["slot", "node", "pass", "inputs", "power", "storage"]
+AwaitedResource: TypeAlias = Literal["slot", "gpu", "node", "pass", "inputs", "power", "storage"]
 """The things for which a job can wait."""
 
 
@@ -12,9 +12,10 @@ class WaitStatus(msgspec.Struct, frozen=True):
     """The reason why no shard of a job is running, and the time at which one should start."""
 
     reason: AwaitedResource
-    """`slot` (the nodes are busy), `node` (none within reach may run it), `pass` (its node is out
-    of contact), `inputs` (they are being fetched, or made by the job that it follows), `power`
-    (its node lacks power or cooling) or `storage` (its node or its sink has no room).
+    """`slot` (the nodes are busy), `gpu` (their GPUs are busy, reserved or withdrawn), `node` (none
+    within reach may run it), `pass` (its node is out of contact), `inputs` (they are being fetched,
+    or made by the job that it follows), `power` (its node lacks power or cooling) or `storage` (its
+    node or its sink has no room).
     """
     message: str
     """The whole answer as one human-readable sentence, whose subject is the job."""

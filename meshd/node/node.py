@@ -25,6 +25,7 @@ from meshd.core import (
     Effect,
     Event,
     FilePublished,
+    GpuProbed,
     HoldsChanged,
     Machine,
     MessageReceived,
@@ -122,6 +123,7 @@ from protocols.features import (
     can_decrypt,
 )
 from protocols.forward import Authenticator
+from protocols.gpus import NodeGpus
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
 from protocols.transfer_budget import TRANSFER_MEMORY_MB, TransferBudget
@@ -138,6 +140,7 @@ _PresenceChange: TypeAlias = (
     | DrainChanged
     | StoreChanged
     | FilePublished
+    | GpuProbed
 )
 """An event that may change the node's presence."""
 
@@ -228,14 +231,20 @@ class NodeConfig:
         """Whether the node is a relay of a lattice, which takes no work from others."""
         return _is_relay(self.lattice, self.site)
 
-    def presence(self, addresses: tuple[str, ...]) -> Presence:
-        """Return the presence statement, by which the node describes itself to the mesh."""
+    def presence(self, addresses: tuple[str, ...], healthy: NodeGpus | None = None) -> Presence:
+        """Return the presence statement, by which the node describes itself to the mesh.
+
+        Args:
+            healthy: The GPUs that are not withdrawn. By default, all work.
+        """
         idle = self.work.idle
         certificate = self.trust.certificate
         craft = self.work.craft
         slot_w = None if craft is None else craft.slot_w(self.work.slots)
         memory = NodeMemory(self.work.memory_mb, self.work.is_memory_configured)
         features = self.features + memory.features + self.budget.features
+        installed = NodeGpus.of(self.work.gpus)
+        features += (healthy or installed).features_among(installed)
         if trusts_others(self.trust):
             features += (SHARED,) if self.work.foreign else (SHARED, OWN_WORK)
         return Presence(
@@ -290,6 +299,8 @@ class Node:
     """Whether the node has announced a drain that has not ended yet."""
     _disk_features: tuple[str, ...] = ()
     """The value of `OwnDisk.features` that the node's presence reflects."""
+    _healthy_gpus: NodeGpus | None = None
+    """The GPUs that the node's presence reflects, or None until one is reported to be sick."""
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
     _service_features: tuple[str, ...] = ()
@@ -375,7 +386,8 @@ class Node:
             context, self.scheduler, self.trust, self.files, self.blobs
         )
         history = VersionHistory(self.blobs.pins, self.config.store_bytes)
-        self.residents = Residents(context, self.trust, self.config.work, history)
+        gpus = self.scheduler.gpus.pool
+        self.residents = Residents(context, self.trust, self.config.work, history, gpus)
         self.scheduler.runner.beside.programs = partial(hosted_programs, self.residents.member, me)
         self.publications = Publications(
             context, self.scheduler, self.files, self.listings, self._expects_peers
@@ -601,6 +613,11 @@ class Node:
             if self._disk_features == self.cluster.own_disk.features:
                 return []
             self._disk_features = self.cluster.own_disk.features
+        elif isinstance(event, GpuProbed):
+            healthy = self.scheduler.gpus.pool.healthy
+            if healthy == (self._healthy_gpus or NodeGpus.of(self.config.work.gpus)):
+                return []
+            self._healthy_gpus = healthy
         elif event is None or isinstance(event, FilePublished):
             if FILES in self.config.features:  # The presence has the feature in any case.
                 self._advertises_files = self.files.is_advertised
@@ -622,7 +639,8 @@ class Node:
         if self.is_drained:  # Controllers of any release avoid a node that offers no slots.
             work = replace(config.work, slots=0, kinds=(), craft=None)
             config = replace(config, work=work, features=(*config.features, DRAINED))
-        return self._deliver(Publish(config.presence(self._addresses), PRESENCE_TTL_NS), now)
+        presence = config.presence(self._addresses, self._healthy_gpus)
+        return self._deliver(Publish(presence, PRESENCE_TTL_NS), now)
 
     @property
     def needs_disk(self) -> bool:

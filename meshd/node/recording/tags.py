@@ -75,6 +75,7 @@ TAGS: dict[type, str] = {
     core.JobsWanted: "JobsWanted",
     core.ReadRows: "ReadRows",
     core.GpuProbed: "GpuProbed",
+    core.GpusChanged: "GpusChanged",
     core.GpusClaimed: "GpusClaimed",
     core.GpusReleased: "GpusReleased",
     core.ProbeGpu: "ProbeGpu",

@@ -21,6 +21,8 @@ from meshd.node.requests.job_following import with_predecessor
 from meshd.node.requests.job_operator import ALLOW_ANY, default_operator, resolve_operator
 from meshd.node.requests.job_reuse import resolve_reuse, reuse_warnings
 from meshd.node.requests.job_sizes import (
+    accelerator_faults,
+    admission_constraints,
     check_sizes,
     estimate_warnings,
     outdated_names,
@@ -32,7 +34,6 @@ from meshd.scheduler.jobs.coordinator.verification import rule_of
 from meshd.scheduler.jobs.outputs.folders import enclosing_folder, folder_fault
 from meshd.scheduler.jobs.states import job_specs
 from meshd.scheduler.placement.constraints import (
-    PlacementConstraints,
     advertised_by,
     key_refusal,
     refuses_our_work,
@@ -40,6 +41,7 @@ from meshd.scheduler.placement.constraints import (
 )
 from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.job_keys import beside_faults, check_keys, needed_features
+from meshd.scheduler.placement.request import is_sized
 from protocols.bounds import SHARDS_MAX
 from protocols.errors import MALFORMED, InputError, MeshError, faults_of, reword
 from protocols.faults import KeyFault, keyed
@@ -129,7 +131,7 @@ def resolve_spec(context: RequestContext, spec: JobSpec, job: str | None = None)
     if spec.resident:
         message = "only a resident program can have 'resident'; start one with: meshd resident run"
         raise InputError("bad-job", message)
-    if faults := [*_size_faults(context, spec), *beside_faults(spec)]:
+    if faults := [*_size_faults(context, spec), *beside_faults(spec), *accelerator_faults(spec)]:
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
     _check_prefix(context, spec)
     return resolve_placement(context, resolve_reuse(context, spec, job))
@@ -217,7 +219,7 @@ def _candidates(context: RequestContext, spec: JobSpec) -> list[NodeId]:
         _check_kind(context, spec, beacons, kind)
     _check_python(context, spec, beacons)
     check_sizes(context, spec, beacons)
-    special = (stage for stage in spec.stages if stage.image or stage.limits.size != (1, 0))
+    special = (stage for stage in spec.stages if stage.image or is_sized(stage.limits))
     works: list[JobSpec | StageSpec] = [spec, *special]
     allowed = [_allowed_nodes(context, spec, work, beacons) for work in works]
     placement = spec.placement
@@ -318,7 +320,7 @@ def _allowed_nodes(
     copies = rule_of(spec.verify).copies
     nodes = list(beacons)
     cluster = context.node.cluster
-    refused = PlacementConstraints(cluster).permanent_reasons(spec, nodes, work)
+    refused = admission_constraints(context).permanent_reasons(spec, nodes, work)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
     is_too_old = cluster.directory.is_too_old
     closed = (node for node in refused if is_too_old(node) or refuses_our_work(cluster, node))
@@ -344,7 +346,7 @@ def _check_settings(context: RequestContext, spec: JobSpec, work: JobSpec | Stag
     A node that is drained, out of contact or short of power counts, since the job can wait for it.
     """
     members = context.node.cluster.directory.members
-    refusal = PlacementConstraints(context.node.cluster).permanent_check(spec, work)
+    refusal = admission_constraints(context).permanent_check(spec, work)
     copies = rule_of(spec.verify).copies
     able = 0
     reasons = []
@@ -442,8 +444,8 @@ def common_accelerator(context: RequestContext, spec: JobSpec, nodes: list[NodeI
 
 def release_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
     """Return warnings about keys that nodes cannot honour: memory, estimates, or newer ones."""
-    is_sized = any(work.limits.size != (1, 0) for work in spec.works)
-    sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if is_sized else []
+    has_sizes = any(is_sized(work.limits) for work in spec.works)
+    sizes = size_warnings(context, spec, _usable_beacons(context, spec)) if has_sizes else []
     sizes += estimate_warnings(spec)
     return sizes + reuse_warnings(context, spec)
 

@@ -1,13 +1,14 @@
 """The part of admission control that compares the size of a job's shards with that of the nodes.
 
-A shard is refused if it exceeds every node's slots or configured memory. If it exceeds only memory
-that nobody configured, it runs with a warning, because `memory_mb` was once only a limit.
+A shard is refused if it exceeds every node's slots, GPUs or configured memory. If it exceeds only
+memory that nobody configured, it runs with a warning, because `memory_mb` was once only a limit.
 A shard that is expected to outlast its time limit gets a warning too.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.base.names import some_names
@@ -21,7 +22,8 @@ from meshd.scheduler.placement.eligibility import offers_kind
 from protocols.errors import MeshError
 from protocols.faults import keyed
 from protocols.features import NodeMemory, memory_in
-from protocols.jobspec import JobSpec, Limits, StageSpec
+from protocols.gpus import GPU_ACCELERATORS, installed_gpus_in
+from protocols.jobspec import ANY_ACCELERATOR, JobSpec, Limits, StageSpec
 from protocols.record import Beacon
 from protocols.types import NodeId
 
@@ -53,8 +55,50 @@ class NodeSize:
         return self.slots >= limits.slots and not exceeds
 
 
+def admission_constraints(context: RequestContext) -> PlacementConstraints:
+    """Return the constraints by which work is admitted. It can wait for withdrawn GPUs."""
+    return PlacementConstraints(context.node.cluster, counts_withdrawn=True)
+
+
+def accelerator_faults(spec: JobSpec) -> Iterator[str]:
+    """Yield why a job's `accelerator` would leave it without the GPUs that it expects."""
+    models = [work for work in spec.works if work.kind == "onnx"]
+    if spec.accelerator in GPU_ACCELERATORS and not models:
+        yield (
+            f"accelerator = {spec.accelerator!r} is only for ONNX models; remove it, and give a "
+            "command its GPU with --gpus 1, or with gpus = 1 in [limits]"
+        )
+    is_elsewhere = spec.accelerator not in (UNSET, ANY_ACCELERATOR, *GPU_ACCELERATORS)
+    if is_elsewhere and any(work.limits.gpu_demand.gpus for work in models):
+        yield f"a model on the accelerator {spec.accelerator!r} cannot use --gpus; remove either"
+
+
+def _check_gpus(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]) -> None:
+    """Raise "no-candidates", naming the node with most, if no node has the GPUs for a stage."""
+    cluster = context.node.cluster
+    for subject, work in _subjects(spec):
+        demand = work.limits.gpu_demand
+        nodes = _working_nodes(context, spec, work, beacons) if demand.gpus else ()
+        gpus = {node: installed_gpus_in(advertised_by(cluster, node)) for node in nodes}
+        if not gpus or any(each.can_serve(demand) for each in gpus.values()):
+            continue
+        best = max(
+            gpus, key=lambda node: gpus[node].memory_mb if demand.memory_mb else gpus[node].gpus
+        )
+        message = (
+            f"{subject} needs {demand.describe()}, and no node known here that may run it has "
+        )
+        if not gpus[best].gpus:
+            advice = "start a node on a machine with an NVIDIA GPU; `meshd doctor` there checks it"
+            raise MeshError("no-candidates", f"{message}a GPU; {advice}")
+        message += f"that; {context.names.name_of(best)} has {gpus[best].describe()}"
+        key = "limits.gpu_memory_mb" if demand.memory_mb else "limits.gpus"
+        raise MeshError("no-candidates", keyed(t"{message}; lower {key:key}"))
+
+
 def check_sizes(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]) -> None:
     """Raise "no-candidates", naming the largest node, if too few nodes are large enough."""
+    _check_gpus(context, spec, beacons)
     for subject, limits, nodes in _sized_stages(context, spec, beacons):
         small = [node for node in nodes if not node.may_run(limits)]
         able = len(nodes) - len(small)
@@ -136,11 +180,29 @@ def _sized_stages(
     context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]
 ) -> Iterator[tuple[str, Limits, list[NodeSize]]]:
     """Yield a phrase, the limits and the possible nodes of each stage with cores or memory."""
+    for subject, work in _subjects(spec):
+        if work.limits.size != (1, 0):
+            yield subject, work.limits, _possible_nodes(context, spec, work, beacons)
+
+
+def _subjects(spec: JobSpec) -> Iterator[tuple[str, JobSpec | StageSpec]]:
+    """Yield each stage of a job, after the words for one of its shards."""
     names = (spec.stage, *(stage.name for stage in spec.stages))
     for name, work in zip(names, spec.works, strict=True):
-        if work.limits.size != (1, 0):
-            subject = f"a shard of stage {name!r}" if spec.stages else "a shard"
-            yield subject, work.limits, _possible_nodes(context, spec, work, beacons)
+        yield f"a shard of stage {name!r}" if spec.stages else "a shard", work
+
+
+def _working_nodes(
+    context: RequestContext,
+    spec: JobSpec,
+    work: JobSpec | StageSpec,
+    beacons: Mapping[NodeId, Beacon],
+    limits: Limits | None = None,
+) -> list[NodeId]:
+    """Return the nodes that could run a stage if it had other `limits`, by default the least."""
+    small = replace(work, limits=limits or Limits())
+    refusal = admission_constraints(context).permanent_check(spec, small)
+    return [n for n, beacon in beacons.items() if offers_kind(beacon, work.kind) and not refusal(n)]
 
 
 def _possible_nodes(
@@ -149,19 +211,16 @@ def _possible_nodes(
     work: JobSpec | StageSpec,
     beacons: Mapping[NodeId, Beacon],
 ) -> list[NodeSize]:
-    """Return the working nodes that meet all constraints of a stage except those on size."""
-    refusal = PlacementConstraints(context.node.cluster).permanent_check(
-        spec, replace(work, limits=Limits())
-    )
+    """Return the working nodes that meet all constraints of a stage except on slots and memory."""
+    gpus = Limits(gpus=work.limits.gpus, gpu_memory_mb=work.limits.gpu_memory_mb)
     return [
         NodeSize(
             context.names.name_of(node),
-            beacon.slots,
+            beacons[node].slots,
             memory_in(advertised_by(context.node.cluster, node)),
             context.node.cluster.directory.knows(node),
         )
-        for node, beacon in beacons.items()
-        if offers_kind(beacon, work.kind) and not refusal(node)
+        for node in _working_nodes(context, spec, work, beacons, gpus)
     ]
 
 

@@ -2,6 +2,7 @@
 
 from functools import cache, partial
 
+from meshd.core.gpus import GPU_REFUSALS
 from meshd.core.wait_status import AwaitedResource, ShardWait, WaitStatus
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_lookup import visible_id
@@ -39,10 +40,11 @@ PHRASES = {
     Awaited.SINK: "{node} to store its result",
     Awaited.MISSING_SINK: "its sink {node} to return or to be replaced",
 }
-"""The words that follow "waits for". Those for a slot, a pass and storage are composed."""
+"""The words that follow "waits for". Those for a slot, a GPU, a pass and storage are composed."""
 
 RESOURCES: dict[Awaited, AwaitedResource] = {
     Awaited.SLOT: "slot",
+    Awaited.GPU: "gpu",
     Awaited.PASS: "pass",
     Awaited.INPUTS: "inputs",
     Awaited.INPUT_HOLDER: "inputs",
@@ -117,10 +119,13 @@ class JobWaits:
             return f"a pass from {self._name_of(contact.source)} to {self._name_of(contact.target)}"
         if wait.reason is Awaited.STORAGE:
             return describe_room(node or "its node", wait.code)
-        if wait.reason is Awaited.SLOT:
+        if wait.reason is Awaited.GPU and wait.code:
+            return f"a GPU on {node}, because {GPU_REFUSALS[wait.code]} [{wait.code}]"
+        if wait.reason in (Awaited.SLOT, Awaited.GPU):
+            room = "a slot" if wait.reason is Awaited.SLOT else "a GPU"
             ahead = f" behind {counted(wait.shards_ahead, 'shard')}" if wait.shards_ahead else ""
             jobs = f" of {counted(wait.jobs_ahead, 'job')}" if ahead and wait.jobs_ahead else ""
-            return f"a slot{f' on {node}' if node else ''}{ahead}{jobs}"
+            return f"{room}{f' on {node}' if node else ''}{ahead}{jobs}"
         return PHRASES[wait.reason].format(node=node or "nodes", code=wait.code)
 
 
@@ -131,6 +136,7 @@ def _own_runs(runner: ShardRunner, speed: float) -> list[NodeRun]:
         offer = shard.offer
         work_ns = round(expected_run_ns(offer) / speed)
         run = NodeRun((name, number), offer.priority, offer.user, offer.limits.slots, work_ns)
+        run = run._replace(gpu_share=shard.gpu_share)
         if shard.state is RunState.RUNNING:
             runs.append(run._replace(ends_at=shard.since + work_ns))
         elif shard.state in (RunState.QUEUED, RunState.FETCHING):

@@ -29,6 +29,7 @@ from meshd.node.requests.procedure import Procedure
 from meshd.node.requests.services import check_name
 from meshd.scheduler.placement.constraints import advertised_by, image_refusal, role_refusal
 from meshd.scheduler.placement.job_keys import check_keys
+from meshd.scheduler.placement.request import is_sized
 from meshd.scheduler.residents.changes import describe_changes
 from meshd.scheduler.standing.origin import STANDING_JOBS_MAX
 from meshd.scheduler.standing.origin_rows import StandingJob
@@ -202,7 +203,7 @@ def _check_sizes(context: RequestContext, nodes: tuple[NodeId, ...], spec: JobSp
     """Raise "no-candidates" if one of the nodes is too small for a run, and return warnings."""
     warnings = []
     members = context.node.cluster.directory.members
-    for node in nodes if spec.limits.size != (1, 0) else ():
+    for node in nodes if is_sized(spec.limits) else ():
         if (idle := members[node].presence.idle) is not None and idle.slots:
             # A node runs its own standing jobs even if it advertises no kinds of work.
             beacons = {node: replace(idle, kinds=(spec.kind,))}

@@ -34,6 +34,8 @@ def gangs_of(spec: JobSpec) -> dict[int, tuple[int, ...]]:
         return {}
     if any(work.image or work.limits.size != spec.limits.size for work in spec.works):
         return {}
+    if any(work.limits.gpu_demand != spec.limits.gpu_demand for work in spec.stages):
+        return {}
     groups: dict[int, list[int]] = {}
     for index, first in enumerate(_connected(spec)):
         groups.setdefault(first, []).append(index)

@@ -70,7 +70,9 @@ class ReceiptSigner:
             return None
         output = (finished.output, finished.output_bytes, byte_hops)
         receipt = WorkReceipt(self.me, *lease, *output, now, finished.wall_ns, *(usage or ()))
-        return replace(receipt, accelerator=finished.accelerator or None)
+        return replace(
+            receipt, accelerator=finished.accelerator or None, gpu_use=finished.gpu_use or None
+        )
 
     def sign(self, receipts: list[WorkReceipt]) -> list[SignedReceipt]:
         """Sign a batch of receipts with one signature, so that each can be verified on its own."""

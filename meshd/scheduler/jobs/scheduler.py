@@ -22,6 +22,9 @@ from meshd.core import (
     Draining,
     Effect,
     Event,
+    GpuProbed,
+    GpusClaimed,
+    GpusReleased,
     JobCancelled,
     JobForgotten,
     JobRetried,
@@ -71,6 +74,7 @@ from meshd.scheduler.jobs.coordinator.store import persist_first
 from meshd.scheduler.jobs.guardian.replica import ReplicatedJob
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT, JobReplicator
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.jobs.holder.gpu_lender import GpuLender
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
 from meshd.scheduler.jobs.holder.stealing import WorkStealing
@@ -301,6 +305,8 @@ class Scheduler:
             gaps=self.gaps,
             forecast_end=self.loads.forecast_end,
         )
+        self.gpus = GpuLender(runner, context.cluster.pace)
+        runner.settle_claims = self.gpus.settle
         self.loads.measure_own = runner.bidder.condition
         if policy.announces_condition:
             runner.beacon_publisher.announce(runner.bidder.condition)
@@ -384,7 +390,9 @@ class Scheduler:
         known = self._deadlines
         if _Side.HOLDER not in known:
             known[_Side.HOLDER] = earliest(
-                self.runner.next_deadline(), self.stealing.next_deadline()
+                self.runner.next_deadline(),
+                self.stealing.next_deadline(),
+                self.gpus.next_deadline() if self.gpus.pool.faults else None,
             )
         if _Side.LEADER not in known:
             known[_Side.LEADER] = earliest(
@@ -424,6 +432,8 @@ class Scheduler:
                 return self.archive.load(event.jobs)
             case RowsRead():
                 return self.archive.on_rows(event)
+            case GpuProbed() | GpusClaimed() | GpusReleased():
+                return self._conclude(event, _Side.HOLDER, self.gpus.on_event(event, now), now)
             case RoutesChanged():
                 return self._on_routes_changed(now)
             case BlobStored() if OwnerKind.SHARD in self.holds.owners.get(event.cid, ()):
@@ -531,6 +541,7 @@ class Scheduler:
                 assert isinstance(event, TimerFired)
                 effects = [*runner.wake(now), *replicator.wake(now), *coordinator.wake(now)]
                 effects += self.retention.wake(now)
+                effects += self.gpus.wake(now) if self.gpus.pool.faults else ()
                 return [*effects, *self.host.wake(now)] if self.host else effects
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:

@@ -64,6 +64,8 @@ def settings_of(spec: JobSpec, work: JobSpec | StageSpec) -> dict[str, object]:
     fields = msgspec.structs.asdict(spec) | msgspec.structs.asdict(work)
     given = {name: value for name, value in fields.items() if value is not msgspec.UNSET}
     relevant = {name: value for name, value in given.items() if name not in _IRRELEVANT}
+    if work.limits.gpu_demand.gpus:  # Other jobs keep the keys of their stored results.
+        relevant["gpus"] = tuple(work.limits.gpu_demand)
     return relevant | {"cores": work.limits.slots}
 
 

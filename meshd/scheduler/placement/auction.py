@@ -41,6 +41,12 @@ PROBES_PER_SHARD = 4
 PROBES_PER_SHORT_SHARD = 2
 """Number of nodes probed for each shard if all shards are shorter than `SHORT_NS`."""
 
+PROBES_PER_GPU_SHARD = 24
+"""Number of nodes probed for each shard that needs GPUs, whose use no beacon shows.
+
+If each node's GPUs are busy for 80% of the time, 24 probes miss all idle ones once in 200 times.
+"""
+
 SHORT_NS = SECOND
 """Run time below which a shard counts as short and gets fewer probes.
 
@@ -418,7 +424,7 @@ class Auctioneer:
         spread = round(SPREAD * min(max(largest_ns, low_ns), high_ns))
         quantiles = np.frombuffer(self._rng.randbytes(2 * near), np.uint16) & 4095
         noise = spread * _GUMBEL[quantiles] >> 10
-        count = _probe_count(lots)
+        count = _probe_count(table, lots)
         sampled = _first_rows(ends[:near], noise, count)
         if largest_ns >= SHORT_NS and len(lots) > 1:
             kept = sampled[: max(PROBES_PER_SHARD, count // 2)]
@@ -485,7 +491,8 @@ def worth_asking(table: CandidateTable, lots: Sequence[Lot]) -> bool:
     if table.in_contact < 2:
         return False
     mean_ns = sum(lot.work_ns for lot in lots) / len(lots)
-    if RISK * math.sqrt(table.busy) * mean_ns <= 2 * _farthest_ns(table, lots):
+    busy = 1.0 if table.needs_gpus else table.busy
+    if RISK * math.sqrt(busy) * mean_ns <= 2 * _farthest_ns(table, lots):
         return False
     if table.fetches is None:
         return True
@@ -502,11 +509,13 @@ def _first_rows(ends: Longs, noise: Longs, count: int) -> list[int]:
     return [row for row in order if ends[row] < NEVER_NS]
 
 
-def _probe_count(lots: Sequence[Lot]) -> int:
+def _probe_count(table: CandidateTable, lots: Sequence[Lot]) -> int:
     is_short = max(lot.work_ns for lot in lots) < SHORT_NS
+    if table.needs_gpus and not is_short:
+        return min(PROBES_MAX, PROBES_PER_GPU_SHARD * len(lots))
     return min(PROBES_MAX, (PROBES_PER_SHORT_SHARD if is_short else PROBES_PER_SHARD) * len(lots))
 
 
 def _farthest_ns(table: CandidateTable, lots: Sequence[Lot]) -> Duration:
     """Return the one-way delay of the smallest radius that holds enough nodes to probe."""
-    return int(table.to_ns[min(_probe_count(lots), table.in_contact) - 1])
+    return int(table.to_ns[min(_probe_count(table, lots), table.in_contact) - 1])

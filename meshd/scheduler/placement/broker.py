@@ -27,6 +27,7 @@ from meshd.scheduler.placement.candidates import (
 )
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
+    advertised_by,
     is_unconstrained,
     memory_of,
 )
@@ -35,9 +36,16 @@ from meshd.scheduler.placement.estimates import RuntimeEstimates, claimed_ns, so
 from meshd.scheduler.placement.explain import RankedCandidate, rank_candidates
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
+from meshd.scheduler.placement.gpu_needs import (
+    accelerator_of,
+    demand_on,
+    gpu_places,
+    gpu_share_on,
+)
 from meshd.scheduler.placement.messenger import JobMessenger
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.own_rule import OwnPlacement
+from meshd.scheduler.placement.queue_room import behind_gpus
 from meshd.scheduler.placement.request import (
     INDEPENDENT,
     USUAL,
@@ -51,9 +59,9 @@ from meshd.scheduler.placement.request import (
 from meshd.scheduler.placement.rule_view import RuleRefusal
 from meshd.scheduler.placement.transfer_cost import LIGHT_BYTES, TransferCosts
 from meshd.scheduler.placement.widening import CANDIDATES_PER_SHARD, free_slots, is_worth_widening
-from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.bounds import PUSHED_BYTES_MAX, SLOTS_MAX
 from protocols.job import Bid, Probe
-from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
+from protocols.jobspec import ANY_ACCELERATOR, JobSpec, Limits, ShardSpec, StageSpec
 from protocols.packet_labels import PacketLabel
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
@@ -195,16 +203,14 @@ class ResourceBroker:
             kind = request.work.kind
             priority = request.spec.priority
             for node, probe in self._auctioneer.open(part, lots, table, now, kind, priority):
-                if _is_wide(request.work.limits):
+                sized = self._sized_probe(probe, request, node)
+                if sized.slots or sized.memory_mb or sized.gpus:
                     self._loads.on_wide_probe(node, probe.ask)
-                haul_bytes = 0 if has_inputs else None
-                effects.append(
-                    self._messenger.send(node, self._sized_probe(probe, request), now, haul_bytes)
-                )
+                effects.append(self._messenger.send(node, sized, now, 0 if has_inputs else None))
         return effects
 
-    def _sized_probe(self, probe: Probe, request: PlacementRequest) -> Probe:
-        """Return a probe with the size of the requested shards."""
+    def _sized_probe(self, probe: Probe, request: PlacementRequest, node: NodeId) -> Probe:
+        """Return a probe with the size that the requested shards have on a node."""
         limits = request.work.limits
         if _is_wide(limits) or request.user:
             probe = msgspec.structs.replace(
@@ -213,17 +219,66 @@ class ResourceBroker:
                 memory_mb=limits.reservation_mb or None,
                 user=request.user,
             )
+        if request.uses_gpus:
+            demand = demand_on(request.spec, request.work, self._features_of(node))
+            is_optional = (
+                demand.gpus and accelerator_of(request.spec, request.work) == ANY_ACCELERATOR
+            )
+            probe = msgspec.structs.replace(
+                probe,
+                gpus=demand.gpus or None,
+                gpu_memory_mb=demand.memory_mb or None,
+                is_gpu_optional=bool(is_optional) or None,
+            )
         return probe
 
+    def _features_of(self, node: NodeId) -> tuple[str, ...]:
+        return advertised_by(self.transfer_costs.cluster, node)
+
+    def with_gpu_waits(
+        self, request: PlacementRequest, candidates: list[Candidate], now: Instant
+    ) -> list[Candidate]:
+        """Return the candidates with the room and the wait that their GPUs leave a request."""
+        if not request.uses_gpus:
+            return candidates
+        work_ns = self.expect(request.work, request.heaviest)
+        adjusted = []
+        for each in candidates:
+            features = self._features_of(each.node)
+            if not demand_on(request.spec, request.work, features).gpus:
+                adjusted.append(each)
+                continue
+            own = self._loads.booked_on(each.node).values()
+            booked = [b for b in own if b.gpu_share and b.priority >= request.spec.priority]
+            places = gpu_places(request.spec, request.work, features)
+            queued = self._loads.queued_for_gpus(each.node, now)
+            adjusted.append(behind_gpus(each, places, booked, queued, work_ns))
+        return adjusted
+
+    def _with_gpus(
+        self, booking: Booking, request: PlacementRequest, node: NodeId, now: Instant
+    ) -> Booking:
+        """Return a booking with its share of the GPUs. In contact, that takes no further slots."""
+        share = gpu_share_on(request.spec, request.work, self._features_of(node))
+        is_near = share and not PLACEMENT.is_gap(booking.ready_at - now)
+        slots = request.work.limits.slots if is_near else booking.slots
+        return booking._replace(gpu_share=share, slots=slots)
+
     def _sized(self, table: CandidateTable, request: PlacementRequest) -> CandidateTable:
-        """Return the table with as many places on each node as its slots and memory allow."""
+        """Return the table with as many places on each node as its slots, memory and GPUs allow."""
         limits = request.work.limits
-        if not _is_wide(limits):
+        if not (_is_wide(limits) or request.uses_gpus):
             return table
         at_once = [
             shards_at_once(limits, slots, memory_of(self.transfer_costs.cluster, node))
             for node, slots in zip(table.nodes, table.slots.tolist(), strict=True)
         ]
+        if request.uses_gpus:
+            places = [
+                gpu_places(request.spec, request.work, self._features_of(n)) for n in table.nodes
+            ]
+            at_once = list(map(min, at_once, places))
+            table = table._replace(needs_gpus=min(places, default=SLOTS_MAX) < SLOTS_MAX)
         work_ns = self.expect(request.work, request.heaviest)
         return with_sizes(table, np.array(at_once, np.int64), work_ns)
 
@@ -241,6 +296,8 @@ class ResourceBroker:
         if request.is_in_contact:
             candidates = [each for each in candidates if not each.is_away]
         candidates = self._loads.with_room_for(request, candidates, now)
+        if request.uses_gpus:
+            candidates = self.with_gpu_waits(request, candidates, now)
         return self._constraints.eligible_groups(request, candidates, now)
 
     def _widened(
@@ -365,6 +422,7 @@ class ResourceBroker:
         run_ns = round(lot.work_ns / there.speed)
         arrives_at = forecast.arrives_at(thief, lot, (), ready_at + run_ns)
         booking = Booking(ready_at, ready_at + run_ns, arrives_at, priority=forecast.priority)
+        booking = self._with_gpus(booking, request, thief, now) if request.uses_gpus else booking
         safe_at = forecast.safe_arrival(thief, lot, (), booking)
         if PLACEMENT.is_gap(safe_at - now - run_ns):
             stays_at = forecast.arrives_at(holder, lot, (), now + stay_ns)
@@ -468,6 +526,8 @@ class ResourceBroker:
             follows = index > 0 and auction.lots[index - 1].gang == lot.gang is not None
             begins_at = auction.ends_at.get(index - 1, now) if follows else now
             booking = auction.bookings.get(index)
+            if booking and node and auction.candidates.needs_gpus:
+                booking = self._with_gpus(booking, request, node, now)
             refusal = self.rule.take_refusal(request.job, shard) if self.rule else None
             placements.append(
                 ShardPlacement(request.job, shard, lot, node, begins_at, booking, refusal)

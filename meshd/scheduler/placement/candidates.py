@@ -123,6 +123,8 @@ class CandidateTable(NamedTuple):
 
     Where it is more, `free` counts the shards that fit instead of the slots.
     """
+    needs_gpus: bool = False
+    """Whether the shards need GPUs, of which only a bid can tell that they are free."""
 
     @property
     def in_contact(self) -> int:

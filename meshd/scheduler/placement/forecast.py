@@ -44,6 +44,8 @@ class Booking(NamedTuple):
     """The large blobs that the node has to fetch for the shard."""
     slots: int = 1
     """Number of the node's slots that the shard occupies."""
+    gpu_share: float = 0.0
+    """The shard's share of the node's GPUs, from 0 to 1."""
 
 
 class Transfer(NamedTuple):

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.conditions import Role
 from meshd.cluster.tolerances import PLACEMENT
+from meshd.core.gpus import GPUS_RESERVED
 from meshd.core.roster import Roster
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, LAST
 from meshd.routing.router import Router
@@ -26,6 +27,7 @@ from meshd.scheduler.placement.candidates import (
     DelayBetween,
     Longs,
 )
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.forecast import Booking, Forecast
 from meshd.scheduler.placement.gaps import Gaps
@@ -40,6 +42,7 @@ from meshd.scheduler.placement.shared_bookings import SharedBookings
 from meshd.scheduler.placement.slots import STOP_NS
 from meshd.scheduler.placement.speeds import NodeSpeeds
 from protocols.bounds import SPEED_MIN
+from protocols.gpus import gpus_in
 from protocols.job import Bid
 from protocols.record import Beacon, BookedRun, Condition
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
@@ -72,6 +75,8 @@ class LoadTable:
         self._horizon = LoadHorizon(me, router, cluster, self._reports)
         self._wide_asks: dict[NodeId, int] = {}
         """The id of the latest probe for wide shards that was sent to each node."""
+        self._reserved_at: dict[NodeId, Instant] = {}
+        """The time at which each node has last said that claims leave no GPUs for a shard."""
         self._suspended: dict[NodeId, Instant] = {}
         self.reputation = Reputation()
         self.speeds = NodeSpeeds()
@@ -130,6 +135,8 @@ class LoadTable:
 
     def on_bid(self, node: NodeId, bid: Bid, now: Instant) -> None:
         """Record a node's `corrected` bid, which is more recent than its beacon."""
+        if bid.code == GPUS_RESERVED:
+            self.on_gpus_reserved(node, now)
         has_slot_times = bid.free_ns and bid.ask > self._wide_asks.get(node, -1)
         if has_slot_times and (node in self._reports.loads or self._reports.idle(node)):
             self._search.reassess(node)
@@ -137,6 +144,10 @@ class LoadTable:
                 free_ns = tuple(round(each / slowness) for each in bid.free_ns)
                 bid = replace(bid, free_ns=free_ns, speed=bid.speed * slowness)
             self._reports.bids[node] = (now - self.trip_ns(node, now), bid)
+
+    def on_gpus_reserved(self, node: NodeId, now: Instant) -> None:
+        """Record that a node has declined work because programs have claimed its GPUs."""
+        self._reserved_at[node] = now
 
     def on_sent(
         self,
@@ -225,6 +236,7 @@ class LoadTable:
     def exclude(self, node: NodeId) -> None:
         """Discard everything known about a node's load, so that it gets no work."""
         self._wide_asks.pop(node, None)
+        self._reserved_at.pop(node, None)
         self._bookings.pop(node, None)
         self.shared.forget(node)
         self.speeds.forget(node)
@@ -303,6 +315,19 @@ class LoadTable:
     def beacon_of(self, node: NodeId, now: Instant) -> Beacon | None:
         """Return the best known load of a node, or None if it is unknown."""
         return self._reports.current(node, now)[0]
+
+    def has_reserved_gpus(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a node has recently declined work because its GPUs are claimed."""
+        return node in self._reserved_at and now - self._reserved_at[node] <= BEACON_AGE_MAX_NS
+
+    def queued_for_gpus(self, node: NodeId, now: Instant) -> int:
+        """Return the number of shards that seem to wait for a node's GPUs, as it has free slots.
+
+        A beacon does not tell, because its wait is that of a shard without GPUs.
+        """
+        load = self.beacon_of(node, now)
+        has_gpus = gpus_in(advertised_by(self._cluster, node)).gpus
+        return load.queued if has_gpus and load and load.running < load.slots else 0
 
     def advertised_speed(self, node: NodeId, now: Instant) -> float:
         """Return the speed that a node has last reported, or 1 if it is unknown."""

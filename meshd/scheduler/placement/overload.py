@@ -22,12 +22,15 @@ class Demand(NamedTuple):
     run_ns: Duration
     slack_ns: Duration
     """The longest further wait with which the task still meets its deadline."""
+    gpu_slots: float = 0.0
+    """The task's share of the node's GPUs, expressed in slots."""
 
 
 def worth_serving(demands: Sequence[Demand], plan: SlotPlan, slots: int) -> list[int]:
     """Return the indices of the tasks that can all be in time, in the order in which to start them.
 
-    No task is given up for one of lower priority.
+    No task is given up for one of lower priority. Tasks with GPUs and tasks without wait for
+    different things, so neither is given up for the other.
 
     Args:
         plan: A plan of the running tasks, which cannot be used afterwards.
@@ -35,20 +38,22 @@ def worth_serving(demands: Sequence[Demand], plan: SlotPlan, slots: int) -> list
     """
     order = sorted(range(len(demands)), key=lambda index: _rank(demands[index]))
     served: set[int] = set()
-    saved_ns = 0
+    saved = [0, 0]
     for _, indices in groupby(order, key=lambda index: demands[index].priority):
-        longest: list[tuple[Duration, int]] = []
+        heaps: tuple[list[tuple[Duration, int]], ...] = ([], [])
         for index in indices:
-            _, size, run_ns, slack_ns = demands[index]
-            work_ns = run_ns * size.slots
+            _, size, run_ns, slack_ns, gpu_slots = demands[index]
+            has_gpus = gpu_slots > 0
+            longest = heaps[has_gpus]
+            work_ns = round(run_ns * max(size.slots, gpu_slots))
             plan.advance(size)
-            excess_ns = plan.at_ns - saved_ns - slack_ns
+            excess_ns = plan.starts_ns - saved[has_gpus] - slack_ns
             if excess_ns > 0:
                 gain_ns = -longest[0][0] if longest else 0
                 if slack_ns < 0 or gain_ns <= work_ns or gain_ns // slots < excess_ns:
                     continue
                 served.remove(heapq.heappop(longest)[1])
-                saved_ns += gain_ns // slots
+                saved[has_gpus] += gain_ns // slots
             plan.place(size, run_ns)
             served.add(index)
             heapq.heappush(longest, (-work_ns, index))

@@ -4,7 +4,6 @@ Other nodes do not report when they start a shard, so their queues are inferred 
 bookings.
 """
 
-import heapq
 from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, cast
@@ -14,12 +13,17 @@ from meshd.cluster.tolerances import PLACEMENT
 from meshd.routing.router import Router
 from meshd.scheduler.placement.forecast import Booking
 from meshd.scheduler.placement.node_loads import LoadTable
+from meshd.scheduler.placement.slot_plan import Size, SlotPlan, total_size
 from meshd.scheduler.placement.wait import Awaited, Wait
 from protocols.record import Beacon
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 RowKey = tuple[JobId, int]
 """A job and the number of one of its rows."""
+
+
+ALL_GPUS = 1 << 20
+"""The `Size.gpu_mb` that stands for all GPUs of a node, of which shards take their shares."""
 
 
 class NodeRun(NamedTuple):
@@ -33,6 +37,17 @@ class NodeRun(NamedTuple):
     ends_at: Instant | None = None
     """Time at which the shard should end if it is running, or None while it is queued."""
     is_fetching: bool = False
+    gpu_share: float = 0.0
+    """The shard's share of the node's GPUs, from 0 to 1."""
+
+    @property
+    def size(self) -> Size:
+        return Size(self.slots, 0, int(self.gpu_share * ALL_GPUS))
+
+    @property
+    def awaited(self) -> Awaited:
+        """What the shard waits for while it is queued."""
+        return Awaited.GPU if self.gpu_share else Awaited.SLOT
 
 
 class QueueForecast:
@@ -96,7 +111,7 @@ class QueueForecast:
             starts_at = self.booked_start(node, booking, run.work_ns)
             if starts_at > self._now + SECOND:
                 is_fed = booking.ready_at <= self._now + SECOND
-                yield key, Wait(Awaited.SLOT if is_fed else Awaited.INPUTS, node, starts_at)
+                yield key, Wait(run.awaited if is_fed else Awaited.INPUTS, node, starts_at)
 
     def _is_away(self, node: NodeId) -> bool:
         route = self._router.predict(node, self._me, self._now)
@@ -120,9 +135,14 @@ class QueueForecast:
                 continue
             run = leased_run._replace(work_ns=round(leased_run.work_ns / beacon.speed))
             rivals = runs if key in booked else (each for each in runs if _precedes(each, run))
-            taken = sum(each.slots for each in rivals) + (foreign if key in booked else 0)
+            used = total_size(each.size for each in rivals)
+            taken = used.slots + (foreign if key in booked else 0)
             ends_at = min(booking.ends_at, self._now + run.work_ns)
             is_queued = taken > 0 and taken + run.slots > capacity
+            if run.gpu_share:  # No beacon shows whether the shards of others have GPUs.
+                is_queued |= used.gpu_mb + run.size.gpu_mb > ALL_GPUS or bool(
+                    foreign and key in booked
+                )
             runs.append(run if is_queued else run._replace(ends_at=ends_at))
         for key, wait in queue_waits(node, runs, capacity, self._now):
             starts_at = booked[key].until if key in booked else None
@@ -133,7 +153,11 @@ class QueueForecast:
         """Return the unfinished shards that this node has leased to a node, oldest first."""
         booked = self._loads.booked_on(node).items()
         runs = ((self._leased(cast(RowKey, key)), booking) for key, booking in booked)
-        return [(run.key, run, booking) for run, booking in runs if run]
+        return [
+            (run.key, run._replace(gpu_share=booking.gpu_share), booking)
+            for run, booking in runs
+            if run
+        ]
 
     def booked_start(self, node: NodeId, booking: Booking, work_ns: Duration) -> Instant:
         beacon = self._loads.idle_beacon(node)
@@ -150,9 +174,10 @@ def queue_waits(
     exceeded its estimate, because the estimates are then known to be wrong.
     """
     running = [run for run in runs if run.ends_at is not None]
-    free = [run.ends_at or now for run in running for _ in range(run.slots)]
-    is_overdue = any(at <= now for at in free)
-    free = sorted([*free, *[now] * (max(1, slots) - len(free))])
+    busy = [((run.ends_at or now) - now, run.size) for run in running]
+    is_overdue = any(left_ns <= 0 for left_ns, _ in busy)
+    used = total_size(size for _, size in busy)
+    plan = SlotPlan(Size(max(1, slots, used.slots), 0, ALL_GPUS).minus(used), busy)
     turns: Counter[tuple[int, str | None]] = Counter()
     ranked = []
     for index, run in enumerate(each for each in runs if each.ends_at is None):
@@ -160,11 +185,9 @@ def queue_waits(
         ranked.append((-run.priority, turns[run.priority, run.user], index, run))
     jobs = {run.key[0] for run in running}
     for ahead, (*_, run) in enumerate(sorted(ranked), start=len(running)):
-        taken = [heapq.heappop(free) for _ in range(min(run.slots, len(free)))]
-        for _ in taken:
-            heapq.heappush(free, taken[-1] + run.work_ns)
-        starts_at = None if is_overdue else taken[-1]
-        yield run.key, Wait(Awaited.SLOT, node, starts_at, ahead, len(jobs))
+        plan.place(run.size, run.work_ns)
+        starts_at = None if is_overdue else now + plan.starts_ns
+        yield run.key, Wait(run.awaited, node, starts_at, ahead, len(jobs))
         jobs.add(run.key[0])
 
 

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from msgspec import UNSET
 
 from meshd.scheduler.placement.estimates import claimed_ns
+from meshd.scheduler.placement.gpu_needs import may_use_gpus
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
 from protocols.types import Cid, Duration, Instant, JobId, NodeId
 
@@ -84,6 +85,11 @@ class PlacementRequest:
     """Maps each verification copy to the shard that it repeats. Only a user's rule sees it."""
 
     @property
+    def uses_gpus(self) -> bool:
+        """Whether the shards need GPUs on at least some nodes."""
+        return may_use_gpus(self.spec, self.work)
+
+    @property
     def heaviest(self) -> ShardSpec:
         """The description of the requested shard with the longest estimated run time."""
         return max((self.own.get(shard, USUAL) for shard in self.shards), key=lambda s: s.weight)
@@ -136,6 +142,11 @@ class Lot:
 def expected_bytes(work: JobSpec | StageSpec, own: ShardSpec) -> int:
     """Return the expected size of the output of shard `own` of `work`, or 0 if it is unknown."""
     return work.output_bytes if own.expected_bytes is UNSET else own.expected_bytes
+
+
+def is_sized(limits: Limits) -> bool:
+    """Return whether a shard with these limits asks for several cores, for memory or for GPUs."""
+    return bool(limits.gpus or limits.gpu_memory_mb) or limits.size != (1, 0)
 
 
 def shards_at_once(limits: Limits, slots: int, memory_mb: int) -> int:

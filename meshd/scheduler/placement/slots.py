@@ -1,11 +1,11 @@
-"""The local scheduler of a node's slots and memory, which its running shards occupy.
+"""The local scheduler of a node's slots, memory and GPUs, which its running shards occupy.
 
 `SlotSchedule` decides which waiting task starts next and which running tasks make way for it,
 predicts when there will be room in order to answer probes, and picks tasks for idle nodes to steal.
 The caller identifies tasks by keys of its own choice.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain, takewhile
@@ -13,6 +13,8 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
+from meshd.core.gpus import GPU_SHORTAGE
+from meshd.scheduler.placement.gpu_pool import GpuLoan, GpuPool
 from meshd.scheduler.placement.overload import Demand, worth_serving
 from meshd.scheduler.placement.slot_plan import ONE_SLOT, Size, SlotPlan, total_size
 from protocols.bounds import BID_SLOTS_MAX
@@ -32,8 +34,8 @@ LEAD = 4
 """Number of task starts by which one tenant may get ahead of another that is waiting.
 
 Within this lead, tasks start in FIFO order, which finishes jobs sooner on average. Beyond it,
-tenants take turns. A task counts once for each of its slots. The users of one tenant take turns in
-the same way.
+tenants take turns. A task counts by its `weight`. The users of one tenant take turns in the same
+way.
 """
 
 CROWDING_FACTOR = 2
@@ -99,6 +101,12 @@ class SlotTask:
     job: str = ""
     starts_by: Instant = NEVER
     """The latest start with which the task is expected to meet its deadline. Later, it is late."""
+    loan: GpuLoan | None = None
+    """The GPUs that the task needs, and has while it runs, or None if it needs none."""
+    gpu_share: float = 0.0
+    """The task's share of the node's GPUs, from 0 to 1."""
+    weight: float = 1
+    """The slots that count against its owner: its own, or its share of the GPUs if that is more."""
 
 
 class StoppingTask(NamedTuple):
@@ -107,6 +115,7 @@ class StoppingTask(NamedTuple):
     ends_at: Instant
     """Time by which the program must have ended."""
     size: Size
+    loan: GpuLoan | None = None
 
 
 class _Hold(NamedTuple):
@@ -116,6 +125,17 @@ class _Hold(NamedTuple):
     priority: int
     work_ns: Duration
     size: Size
+
+
+class _Earmark(NamedTuple):
+    """The GPUs for which the first task waits. Others may use them only if they end by `until`."""
+
+    devices: tuple[int, ...] = ()
+    until: Instant = 0
+
+
+NO_EARMARK = _Earmark()
+"""The reservation that holds until a task has to wait for GPUs."""
 
 
 class SlotSchedule[Key: Hashable]:
@@ -132,25 +152,30 @@ class SlotSchedule[Key: Hashable]:
     use an idle slot, since its estimate can be too high, until another task needs that.
 
     If the first task does not fit, it reserves its room, and others start only if they do not delay
-    it. This is EASY backfilling.
+    it. This is EASY backfilling. The first task that lacks GPUs reserves only those, so it holds up
+    no task that needs none.
 
     Args:
         memory_mb: The memory that running tasks may reserve in all, or 0 for no limit.
+        gpus: The memory of each of the node's GPUs.
     """
 
-    def __init__(self, slots: int, speed: float = 1.0, memory_mb: int = 0) -> None:
+    def __init__(
+        self, slots: int, speed: float = 1.0, memory_mb: int = 0, gpus: tuple[int, ...] = ()
+    ) -> None:
         self.slots = slots
         self.speed = speed
-        self._capacity = Size(slots, memory_mb)
+        self.gpus = GpuPool(gpus)
+        self._capacity = Size(slots, memory_mb, self.gpus.unclaimed_mb())
         self.room = self._capacity
-        """The slots and the memory that no running or stopping task occupies."""
+        """The slots, memory and GPUs that no running or stopping task occupies."""
         self._running: dict[Key, SlotTask] = {}
         self._waiting: dict[Key, SlotTask] = {}
         self._holds: dict[tuple[Hashable, int], _Hold] = {}
         """Slot reservations by (tenant, probe id)."""
-        self._turns: dict[Hashable, int] = {}
+        self._turns: dict[Hashable, float] = {}
         """Number of slots in which each tenant has started tasks since the queue was last empty."""
-        self._user_turns: dict[Hashable, dict[Hashable, int]] = {}
+        self._user_turns: dict[Hashable, dict[Hashable, float]] = {}
         """The same counts for the users of each tenant."""
         self.stopping: dict[Hashable, StoppingTask] = {}
         """The tasks that have been removed but still occupy their room, by the caller's names."""
@@ -188,13 +213,30 @@ class SlotSchedule[Key: Hashable]:
     def occupied_by(self, declared: Size) -> Size:
         """Return the room that a task of this size takes. One that exceeds the node takes all."""
         size = declared if self._capacity.memory_mb else Size(declared.slots)
-        return size if size.fits_in(self._capacity) else self._capacity
+        return size if size.fits_in(self._capacity) else Size(*self._capacity[:2])
+
+    def add_need(self, task: SlotTask, loan: GpuLoan) -> None:
+        """Let a task that has not been added yet need GPUs."""
+        task.loan = loan
+        task.size = task.size._replace(gpu_mb=self.gpus.planned_mb(loan.demand))
+        task.gpu_share = self.gpus.share_of(loan)
+
+    def weight_of(self, task: SlotTask) -> float:
+        """Return a task's dominant share of the node, in slots, as in Ghodsi et al. (2011)."""
+        return max(task.size.slots, task.gpu_share * self.slots)
+
+    def recount_gpus(self) -> None:
+        """Bring `room` into line with the faults and the claims in `gpus`."""
+        gained = Size(0, 0, self.gpus.unclaimed_mb() - self._capacity.gpu_mb)
+        self._capacity = self._capacity.plus(gained)
+        self.room = self.room.plus(gained)
 
     # --- adding and removing tasks --------------------------------------------------------------
 
     def add(self, key: Key, task: SlotTask) -> None:
         """Queue an accepted task, which replaces one of its tenant's slot reservations if any."""
         self._admit(task.tenant, task.user)
+        task.weight = self.weight_of(task) if task.loan else task.size.slots
         if not self._waiting:
             self._only_job = task.job
             self._late_from = NEVER
@@ -219,7 +261,7 @@ class SlotSchedule[Key: Hashable]:
         if not users:
             self._turns[tenant] = max(self._turns.values(), default=0)
         before = self._user_turns.get(tenant, {})
-        turns: dict[Hashable, int] = {
+        turns: dict[Hashable, float] = {
             other: count for other, count in before.items() if other in users
         }
         turns[user] = max(before.values(), default=0)
@@ -252,6 +294,8 @@ class SlotSchedule[Key: Hashable]:
         self.changes += 1
         if task := self._running.pop(key, None):
             self.room = self.room.plus(task.size)
+            if task.loan:
+                self.gpus.loans.remove(task.loan)
         self._waiting.pop(key, None)
         if not self._waiting:
             self._turns.clear()
@@ -259,14 +303,20 @@ class SlotSchedule[Key: Hashable]:
 
     def stop(self, key: Key, name: Hashable, now: Instant) -> None:
         """Remove a running task, but keep its room occupied until `mark_stopped(name)`."""
-        size = self._running[key].size
+        task = self._running[key]
         self.end(key)
-        self.stopping[name] = StoppingTask(now + STOP_NS, size)
-        self.room = self.room.minus(size)
+        self.stopping[name] = StoppingTask(now + STOP_NS, task.size, task.loan)
+        self.room = self.room.minus(task.size)
+        if task.loan:
+            task.loan.ends_at = now + STOP_NS
+            self.gpus.loans.append(task.loan)
 
     def mark_stopped(self, name: Hashable) -> None:
         """Free the room of a task in `stopping`, whose program has now ended."""
-        self.room = self.room.plus(self.stopping.pop(name).size)
+        task = self.stopping.pop(name)
+        self.room = self.room.plus(task.size)
+        if task.loan:
+            self.gpus.loans.remove(task.loan)
         self.changes += 1
 
     def rename(self, key: Key, new: Key, tenant: Hashable) -> None:
@@ -291,31 +341,54 @@ class SlotSchedule[Key: Hashable]:
         if self._only_job is None and len(ready) > 1 and self._plan_by_age(ready, now) is None:
             ready = list(dict.fromkeys([*self._worth_serving(ready, now), *ready]))
         head = None
+        earmark = NO_EARMARK
         while ready and self.room.slots:
             key = ready[0] if len(ready) == 1 else self._next(ready, now)
             ready.remove(key)
             task = self._waiting[key]
-            if not task.size.fits_in(self.room):
+            devices = self._gpus_for(task, earmark, now) if task.loan else None
+            if devices == ():
+                earmark = earmark if earmark.devices else self._earmark(task, now)
+                ready = [k for k in ready if self._gpus_for(self._waiting[k], earmark, now) != ()]
+            elif not task.size.fits_in(self.room):
                 head = task
+                earmark = _Earmark(devices, now) if devices and not earmark.devices else earmark
             elif self._blocks_pipeline(task, now) or not affords(key):
                 continue
             else:
                 task.is_backfill = head is not None
-                self._begin(key, now)
+                self._begin(key, now, devices or ())
                 yield key
             if head is not None:
                 ready = self._backfill(head, ready, now)
 
-    def _begin(self, key: Key, now: Instant) -> None:
+    def _gpus_for(self, task: SlotTask, earmark: _Earmark, now: Instant) -> tuple[int, ...] | None:
+        """Return the GPUs that a task can take now: () if it must wait, None if it needs none."""
+        is_short = now + self._run_ns(task) <= earmark.until
+        return task.loan and self.gpus.choose(task.loan, barred=() if is_short else earmark.devices)
+
+    def _earmark(self, task: SlotTask, now: Instant) -> _Earmark:
+        """Reserve the GPUs that a task can have first. It then also gets the first free slot."""
+        assert task.loan is not None
+        free_at, devices = self.gpus.soonest(task.loan)
+        if task.promised_at is None:
+            task.promised_at = max(now, free_at)
+        return _Earmark(devices, min(free_at, task.promised_at))
+
+    def _begin(self, key: Key, now: Instant, devices: tuple[int, ...]) -> None:
         task = self._running[key] = self._waiting.pop(key)
         task.begun_at = now
+        if task.loan:
+            task.loan.devices = devices
+            task.loan.ends_at = now + self._run_ns(task)
+            self.gpus.loans.append(task.loan)
         self.has_late_run |= now > task.starts_by
         self._began_turn = task.is_turn
         self.room = self.room.minus(task.size)
         self.changes += 1
-        self._turns[task.tenant] = self._turns.get(task.tenant, 0) + task.size.slots
+        self._turns[task.tenant] = self._turns.get(task.tenant, 0) + task.weight
         turns = self._user_turns.setdefault(task.tenant, {})
-        turns[task.user] = turns.get(task.user, 0) + task.size.slots
+        turns[task.user] = turns.get(task.user, 0) + task.weight
 
     def _backfill(self, head: SlotTask, ready: list[Key], now: Instant) -> list[Key]:
         """Reserve room for `head`, and return the ready tasks that can start without delaying it.
@@ -449,14 +522,19 @@ class SlotSchedule[Key: Hashable]:
         victims: list[Key] = []
         for key in sorted(ready, key=lambda key: _urgency(self._waiting[key])):
             task = self._waiting[key]
-            if task.size.fits_in(self.room):
+            if task.size.fits_in(self.room) and self._has_gpus(task):
                 continue  # It waits for something other than room.
             lower = [other for other in left if running[other].priority < task.priority]
             freed = room.plus(total_size(running[other].size for other in lower))
+            if not self._has_gpus(task, victims + lower):
+                continue
             if not task.size.fits_in(freed):
                 break  # It would reserve whatever room a later task freed.
             for other in reversed(lower.copy()):
-                if task.size.fits_in(freed.minus(running[other].size)):
+                rest = [each for each in victims + lower if each != other]
+                if task.size.fits_in(freed.minus(running[other].size)) and self._has_gpus(
+                    task, rest
+                ):
                     freed = freed.minus(running[other].size)
                     lower.remove(other)
             if not lower or affords(key, victims + lower):
@@ -464,6 +542,15 @@ class SlotSchedule[Key: Hashable]:
                 victims += lower
                 left = [other for other in left if other not in lower]
         return victims
+
+    def _has_gpus(self, task: SlotTask, victims: Iterable[Key] | None = None) -> bool:
+        """Return whether a task's GPUs are free, or will be once any `victims` have stopped."""
+        if task.loan is None:
+            return True
+        ending = (
+            [] if victims is None else [*map(self._running.get, victims), *self.stopping.values()]
+        )
+        return bool(self.gpus.choose(task.loan, {each.loan for each in ending if each}))
 
     def late_victim(self, now: Instant) -> Key | None:
         """Return a task that has started late, and keeps another job's from being in time.
@@ -482,11 +569,22 @@ class SlotSchedule[Key: Hashable]:
         for key, run in reversed(late):
             if not run.is_turn and run.begins_at is None:
                 for task in given_up:
-                    needs_room = not task.size.fits_in(self.room)
+                    needs_room = not (task.size.fits_in(self.room) and self._has_gpus(task))
                     fits = needs_room and task.size.fits_in(self.room.plus(run.size))
+                    fits = fits and self._has_gpus(task, [key])
                     if fits and task.priority >= run.priority and task.job != run.job:
                         return key
         return None
+
+    def stranded(self) -> list[tuple[Key, str]]:
+        """Return the tasks that run on a sick GPU or cannot get their GPUs, each with a code."""
+        sick = self.gpus.faults.keys()
+        running = ((key, task.loan) for key, task in self._running.items())
+        harmed = [(key, GPU_SHORTAGE) for key, loan in running if loan and sick & loan.devices]
+        waiting = ((key, task.loan) for key, task in self._waiting.items())
+        return harmed + [
+            (k, code) for k, loan in waiting if loan and (code := self.gpus.refusal(loan))
+        ]
 
     # --- when slots are free --------------------------------------------------------------------
 
@@ -616,19 +714,23 @@ class SlotSchedule[Key: Hashable]:
         plan = self._plan(now, victims)
         plan.place_all([(task.size, int(task.work_ns / speed)) for task in tasks])
         # No order saves a single job, and its estimates may be too high.
-        if self._only_job is not None or now + plan.at_ns <= self._late_from:
+        last_ns = plan.gpus_at_ns if plan.gpus_at_ns > plan.at_ns else plan.at_ns
+        if self._only_job is not None or now + last_ns <= self._late_from:
             return plan
         plan = self._plan(now, victims)
         for task in tasks:
             plan.place(task.size, self._run_ns(task))
-            if now + plan.at_ns > task.starts_by:
+            if now + plan.starts_ns > task.starts_by:
                 return None
         return plan
 
     def _worth_serving(self, keys: list[Key], now: Instant) -> list[Key]:
         """Return those of some waiting tasks that can all be in time, in their order."""
         tasks = (self._waiting[key] for key in keys)
-        demands = [Demand(t.priority, t.size, self._run_ns(t), t.starts_by - now) for t in tasks]
+        demands = [
+            Demand(t.priority, t.size, self._run_ns(t), t.starts_by - now, t.gpu_share * self.slots)
+            for t in tasks
+        ]
         return [keys[index] for index in worth_serving(demands, self._plan(now), self.slots)]
 
     def _run_ns(self, task: SlotTask) -> Duration:
@@ -649,12 +751,12 @@ def _next_in_turn[Key: Hashable](
     ready: Mapping[Key, SlotTask],
     running: Iterable[SlotTask],
     owner_of: Callable[[SlotTask], Hashable],
-    turns: Mapping[Hashable, int],
+    turns: Mapping[Hashable, float],
 ) -> Key:
     """Return the oldest task of the owners with the fewest slots in use and no excessive lead."""
-    busy: Counter[Hashable] = Counter()
+    busy: defaultdict[Hashable, float] = defaultdict(float)
     for task in running:
-        busy[owner_of(task)] += task.size.slots
+        busy[owner_of(task)] += task.weight
     owners = {key: owner_of(task) for key, task in ready.items()}
     most = min(turns.get(owner, 0) for owner in owners.values()) + LEAD
     return min(ready, key=lambda key: (busy[owners[key]], max(most, turns.get(owners[key], 0))))

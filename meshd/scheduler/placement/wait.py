@@ -29,6 +29,7 @@ class Awaited(StrEnum):
     PIPELINE = "pipeline"
     INPUTS = "inputs"
     SLOT = "slot"
+    GPU = "gpu"
     POWER = "power"
     OTHER_RUNS = "other-runs"
     CONSUMERS = "consumers"

@@ -32,6 +32,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.commits import WRITE_BARRIER
+from meshd.core.gpus import GPU_REFUSALS, TOO_FEW_GPUS
 from meshd.core.residents import RemoveResident, ResidentView, StopResident
 from meshd.core.shortage import SHORTAGES
 from meshd.core.trust.trust import Trust
@@ -42,6 +43,7 @@ from meshd.scheduler.jobs.coordinator.offers import options_of
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
+from meshd.scheduler.placement.gpu_pool import GpuPool
 from meshd.scheduler.placement.job_keys import key_fault
 from meshd.scheduler.residents.bad_letters import with_advice
 from meshd.scheduler.residents.copy_rows import COPY_ROW, CopyRow, Version
@@ -51,6 +53,7 @@ from meshd.scheduler.residents.takeovers import Namesakes
 from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
 from protocols.features import needs_network, shares_network
+from protocols.gpus import NodeGpus
 from protocols.jobspec import NO_OPTIONS, JobSpec
 from protocols.platforms import image_for
 from protocols.resident import (
@@ -82,8 +85,8 @@ class Copy:
     supervisor: Supervisor
     saved: CopyRow | None = None
     """The row as it was last written."""
-    news: tuple[str, int] = ("", 0)
-    """The state and the number of restarts for which a report was last scheduled."""
+    news: tuple[str, int, str] = ("", 0, "")
+    """The state, the restarts and the wait for GPUs for which a report was last scheduled."""
     news_at: Instant = 0
     """The time since which the origin has been owed a report."""
     reported_at: Instant = 0
@@ -120,7 +123,9 @@ class ResidentMember:
         trust: Trust,
         policy: WorkPolicy,
         courier: Courier[ResidentMessage],
+        gpus: GpuPool,
     ) -> None:
+        self._gpus = gpus
         self._context = context
         self._trust = trust
         self._policy = policy
@@ -180,6 +185,8 @@ class ResidentMember:
         features = advertised_by(self._context.cluster, self._context.me)
         if needs_network(spec) and not shares_network(features):
             return "kind-not-allowed"
+        if not NodeGpus.of(self._policy.gpus).can_serve(spec.limits.gpu_demand):
+            return TOO_FEW_GPUS
         lacks_platform = spec.image and not image_for(spec.image, features)
         return "kind-not-allowed" if lacks_platform or "command" not in self._policy.kinds else ""
 
@@ -201,7 +208,11 @@ class ResidentMember:
             is_refused = self._is_leaving or self._settings_refusal(origin, version.spec)
             return not is_refused and not self._context.holds.absent(version.cids)
 
-        supervisor = Supervisor(row, can_run, self._context.cluster.pace.stretch(STALL_NS))
+        def operator() -> str:
+            return self._trust.operator_of(self._context.me) or ""
+
+        stall_ns = self._context.cluster.pace.stretch(STALL_NS)
+        supervisor = Supervisor(row, can_run, stall_ns, self._gpus, operator)
         copy = self.copies[row.origin, row.name] = Copy(supervisor)
         return copy
 
@@ -432,7 +443,7 @@ class ResidentMember:
     def _record(self, copy: Copy, now: Instant) -> list[Effect]:
         """Report and store what has changed. Output alone is not worth a commit."""
         row = copy.row
-        news = (self._state(copy), row.restarts)
+        news = (self._state(copy), row.restarts, self._gpu_wait(copy))
         if news != copy.news:
             copy.news = news
             self._report_soon(copy, now)
@@ -581,11 +592,19 @@ class ResidentMember:
             ordered=row.ordered,
             version=row.current.number if row.current else 0,
             restarts=row.restarts,
-            error=with_advice(row.error, row.suspects, row.name, my_name),
+            error=self._gpu_wait(copy) or with_advice(row.error, row.suspects, row.name, my_name),
             log=row.log,
             rollback=row.rollback,
             metrics=process.metrics if process and not process.is_ending else {},
         )
+
+    def _gpu_wait(self, copy: Copy) -> str:
+        """Return why a program waits for GPUs, or "" if it does not."""
+        if (claim := copy.supervisor.awaited_claim) is None:
+            return ""
+        code = self._gpus.refusal(claim)
+        cause = f"{GPU_REFUSALS[code]} [{code}]" if code else "running shards have to end first"
+        return f"it waits for {claim.demand.describe()}: {cause}"
 
     def _state(self, copy: Copy) -> str:
         row = copy.row

@@ -17,6 +17,7 @@ from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.placement.gpu_pool import GpuPool
 from meshd.scheduler.residents.history import VersionHistory
 from meshd.scheduler.residents.member import ResidentMember
 from meshd.scheduler.residents.origin import ResidentOrigin
@@ -32,14 +33,19 @@ class Residents:
     """Passes each event to the side of resident programs that it concerns."""
 
     def __init__(
-        self, context: NodeContext, trust: Trust, policy: WorkPolicy, history: VersionHistory
+        self,
+        context: NodeContext,
+        trust: Trust,
+        policy: WorkPolicy,
+        history: VersionHistory,
+        gpus: GpuPool,
     ) -> None:
         me = self._me = context.me
         courier = Courier(
             me, PacketLabel.RESIDENTS, RESIDENT_PORT, RESIDENT, context.router, context.cluster
         )
         self.origin = ResidentOrigin(context, trust, courier, history)
-        self.member = ResidentMember(context, trust, policy, courier)
+        self.member = ResidentMember(context, trust, policy, courier, gpus)
 
     def views(self, now: Instant) -> list[ResidentView]:
         """Return the programs that this node has started, and then those it runs for others."""

@@ -10,7 +10,9 @@ from meshd.base.pauses import PauseAwareTimer
 from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.core.folder_quota import SPACE_CODES
+from meshd.core.gpus import GPU_SHORTAGE, GpusClaimed, GpusReleased
 from meshd.core.shortage import SHORTAGES, TASK_LIMIT
+from meshd.scheduler.placement.gpu_pool import GpuLoan, GpuPool
 from meshd.scheduler.residents.bad_letters import suspects_after_failure
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
 from meshd.scheduler.residents.rollback_reason import last_failed_run
@@ -89,15 +91,24 @@ class Supervisor:
         can_run: Returns whether a version's files are here, and the node's settings allow it.
         stall_ns: The lateness of a timer which shows that the daemon did not run. Such time neither
             proves a version nor fails it.
+        gpus: The node's GPUs, which it only reads. It keeps its claim on them between two runs.
+        operator: Returns the id of this node's operator, or "" if it has none.
     """
 
     def __init__(
-        self, row: CopyRow, can_run: Callable[[Version], bool], stall_ns: Duration
+        self,
+        row: CopyRow,
+        can_run: Callable[[Version], bool],
+        stall_ns: Duration,
+        gpus: GpuPool,
+        operator: Callable[[], str],
     ) -> None:
         self.row = row
         self.process: Process | None = None
         self._can_run = can_run
         self._stall_ns = stall_ns
+        self._gpus = gpus
+        self._operator = operator
         self._restart_at: Instant | None = None
         self._is_leaving = False
         self.shortage = ""
@@ -118,6 +129,8 @@ class Supervisor:
             return ResidentState.STOPPING if self.process else _STATES_AFTER_END[row.goal]
         if row.current != row.target:
             return ResidentState.ORDERED
+        if self.awaited_claim:
+            return ResidentState.WAITING
         if self.process is None or self.process.is_ending:
             return ResidentState.BACKOFF
         if self.process.started_at is None and (
@@ -127,6 +140,12 @@ class Supervisor:
         if row.is_rejected:
             return ResidentState.ROLLED_BACK
         return ResidentState.RUNNING if row.current == row.proven else ResidentState.PROVING
+
+    @property
+    def awaited_claim(self) -> GpuLoan | None:
+        """The program's claim on GPUs if it has not been granted yet, or else None."""
+        claim = self._gpus.claims.get(self.row.gpu_claim)
+        return None if claim is None or claim.is_granted else claim
 
     @property
     def is_crash_looping(self) -> bool:
@@ -318,6 +337,7 @@ class Supervisor:
             self._start_if_due(now)
         else:
             self._restart_at = None
+            self._claim_gpus(None)
             if row.is_discarded:
                 self._effects += [DeleteResidentFolder(row.program)] if row.program else []
                 self.row = row.tombstone()
@@ -332,6 +352,10 @@ class Supervisor:
         if process.is_ending:
             return
         if self._is_leaving or not self.row.is_active or self._has_successor():
+            self._end(process)
+            return
+        if (claim := self._gpus.claims.get(self.row.gpu_claim)) and claim.is_withdrawn:
+            self._on_shortage(process, GPU_SHORTAGE, now)
             self._end(process)
             return
         if process.watchdog is None:
@@ -399,14 +423,31 @@ class Supervisor:
 
     def _start_if_due(self, now: Instant) -> None:
         row = self.row
+        version = row.current if row.current and self._can_run(row.current) else None
+        claim = self._claim_gpus(version)
         if self._restart_at is not None and now < self._restart_at:
             return
         self._restart_at = None
-        if row.current is not None and self._can_run(row.current):
+        if version and (claim or not version.spec.limits.gpu_demand.gpus):
             row.starts += 1
             row.is_running = True
-            self.process = Process(f"resident.{row.program}/0/{row.starts}", row.current)
-            self._effects.append(row.current.run_order(row, self.process.run))
+            self.process = Process(f"resident.{row.program}/0/{row.starts}", version)
+            self._effects.append(version.run_order(row, self.process.run, claim and claim.grant))
+
+    def _claim_gpus(self, version: Version | None) -> GpuLoan | None:
+        """Claim the GPUs of the next version to run, and no others. Return the claim if granted.
+
+        No process runs at this point, so an update never waits for the GPUs of its predecessor.
+        """
+        name = self.row.gpu_claim
+        claim = self._gpus.claims.get(name)
+        if version is None or not (demand := version.spec.limits.gpu_demand).gpus:
+            self._effects += [GpusReleased(name)] if claim else []
+        elif claim is None or claim.demand != demand or claim.is_withdrawn:
+            self._effects.append(GpusClaimed(name, demand, self._operator()))
+        elif claim.is_granted:
+            return claim
+        return None
 
 
 def _encodable(text: str) -> str:

@@ -6,7 +6,13 @@ from meshd.routing.availability import Reachability
 from meshd.scheduler.jobs.holder.held_shard import RunState
 from meshd.scheduler.jobs.scheduler import Scheduler
 from meshd.scheduler.placement.broker import NODES_MAX
-from meshd.scheduler.placement.constraints import PlacementConstraints, is_unconstrained, regions_of
+from meshd.scheduler.placement.constraints import (
+    PlacementConstraints,
+    advertised_by,
+    is_unconstrained,
+    regions_of,
+)
+from meshd.scheduler.placement.gpu_needs import demand_on, may_use_gpus
 from meshd.scheduler.placement.succession import (
     AHEAD_NS,
     PassFinder,
@@ -86,6 +92,10 @@ class TurnHosts:
         """Return whether a new turn would wait behind other work on a node."""
         load = self._load(node, now)
         slots = service.row.spec.limits.slots
+        if may_use_gpus(service.row.spec, service.row.spec) and self._lacks_gpus(
+            service, node, now
+        ):
+            return True
         if load is None or load.running + load.queued + slots <= load.slots:
             return False
         if node == self._me or node != service.row.node:
@@ -95,6 +105,14 @@ class TurnHosts:
         if is_outdated and load.running + load.queued <= load.slots:
             return False
         return now >= service.ended_at + self._lag_ns(node, now)
+
+    def _lacks_gpus(self, service: Service, node: NodeId, now: Instant) -> bool:
+        """Return whether a turn is known to have to wait for a node's GPUs."""
+        spec = service.row.spec
+        loads = self._scheduler.loads
+        if not demand_on(spec, spec, advertised_by(self._cluster, node)).gpus:
+            return False
+        return loads.has_reserved_gpus(node, now) or loads.queued_for_gpus(node, now) > 0
 
     def seems_queued(self, service: Service, now: Instant) -> bool:
         """Return whether a service's current job seems to wait for a slot.

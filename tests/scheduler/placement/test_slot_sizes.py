@@ -140,7 +140,7 @@ def test_only_the_lowest_tasks_that_are_needed_are_preempted(
 
 def random_task(rng: Random, priority: int) -> SlotTask:
     size = Size(rng.choice((1, 1, 1, 2, 3)), rng.choice((0, 0, 100, 400)))
-    return task(rng.randint(1, 9), *size, priority, rng.choice("ab"), rng.choice(("x", "y")))
+    return task(rng.randint(1, 9), *size[:2], priority, rng.choice("ab"), rng.choice("xy"))
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -120,9 +120,10 @@ class Backups:
         work = job.row.spec.work(job.spec_of(shard))
         request = request_for(job, work, [shard])
         taken = {holder, *avoided, *stages.refused(job, shard)}
+        candidates = self._loads.candidates(work.kind, job.sink, now)
         idle = [
             each
-            for each in self._loads.candidates(work.kind, job.sink, now)
+            for each in self._broker.with_gpu_waits(request, candidates, now)
             if not each.wait_ns and not PLACEMENT.is_gap(each.to_ns) and each.node not in taken
             if (each.free or each.slots) >= work.limits.slots
         ]

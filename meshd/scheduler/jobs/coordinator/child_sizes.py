@@ -80,6 +80,8 @@ class ChildSizer:
             anywhere = replace(anywhere, operator="")
         if self.broker.rule or anywhere != PlacementSpec() or spec.accelerator:
             return True
+        if any(work.limits.gpu_demand.gpus for work in spec.works):
+            return True
         site = cluster.directory.site(self.me)
         if site is None:
             return True

@@ -9,6 +9,7 @@ from functools import cache
 from itertools import islice
 
 from meshd.cluster.outages import FOREVER
+from meshd.core.gpus import GPU_SHORTAGE, GPUS_RESERVED
 from meshd.scheduler.jobs.coordinator import stages
 from meshd.scheduler.jobs.coordinator.coordinator import JobCoordinator
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
@@ -18,6 +19,7 @@ from meshd.scheduler.jobs.states import Phase, WaitReason
 from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.forecast import Booking, Forecast
+from meshd.scheduler.placement.gpu_needs import may_use_gpus
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.pass_forecast import PassForecast
 from meshd.scheduler.placement.queue_forecast import NodeRun, QueueForecast, RowKey
@@ -29,6 +31,7 @@ LASTING = (
     Awaited.INPUT_HOLDER,
     Awaited.CLAIM,
     Awaited.OUTAGE,
+    Awaited.GPU,
     Awaited.MISSING_SINK,
 )
 """The waits of a row that are also reported for its job, if no other row runs or is queued."""
@@ -66,6 +69,7 @@ class Conditions:
         )
         self._deferred = cache(self._find_deferred)
         self._outage = cache(self._find_outage)
+        self._gpu_wait = cache(self._find_gpu_wait)
 
     def of_job(self, job: ActiveJob) -> Wait | None:
         """Return the wait that holds up a running job, or None if one of its shards may run."""
@@ -157,8 +161,9 @@ class Conditions:
         if queued is None:
             return None
         is_turn = queued.reason is WaitReason.TURN
+        has_gpus = job.row.spec.work(job.spec_of(number)).limits.gpu_demand.gpus
         wait = (
-            Wait(Awaited.SLOT, None, queued.starts_at)
+            Wait(Awaited.GPU if has_gpus else Awaited.SLOT, None, queued.starts_at)
             if is_turn
             else self._without_node(job, number)
         )
@@ -170,11 +175,31 @@ class Conditions:
             return Wait(Awaited.MISSING_SINK, job.sink, job.state_until)
         if outage := self._outage(job.name, job.spec_of(number).stage):
             return outage
+        if gpu_wait := self._gpu_wait(job.name, job.spec_of(number).stage):
+            return gpu_wait
         history = job.watches[number].setbacks
         for setback in history.recent:
             if setback.node in history.avoided:
                 return Wait(Awaited.BACKOFF, setback.node, setback.until, code=setback.code)
         return Wait(Awaited.NODE)
+
+    def _find_gpu_wait(self, name: JobId, stage: int) -> Wait | None:
+        """Return the wait for a node that could run a stage, but for withdrawn or claimed GPUs."""
+        spec = self._coordinator.store.jobs[name].row.spec
+        work = spec.works[stage]
+        if not may_use_gpus(spec, work):
+            return None
+        ever = PlacementConstraints(self._cluster, counts_withdrawn=True).permanent_check(
+            spec, work
+        )
+        at_present = PlacementConstraints(self._cluster).permanent_check(spec, work)
+        for node, (beacon, _) in sorted(self._loads.view(self._now).items()):
+            if offers_kind(beacon, work.kind, is_own=True) and not ever(node):
+                if at_present(node):
+                    return Wait(Awaited.GPU, node, code=GPU_SHORTAGE)
+                if self._loads.has_reserved_gpus(node, self._now):
+                    return Wait(Awaited.GPU, node, code=GPUS_RESERVED)
+        return None
 
     def _find_outage(self, name: JobId, stage: int) -> Wait | None:
         """Return the wait for the first node that may run a job's stage after its outage."""

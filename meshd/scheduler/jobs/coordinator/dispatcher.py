@@ -143,7 +143,7 @@ class ShardDispatcher:
         """Speed up further offers once all pending offers are accepted or a batch is finished."""
         match report:
             case Decline():
-                self._waits.charge(job, report.shard, now, is_refund=True)
+                self._waits.charge(job, report.shard, node, now, is_refund=True)
             case Accept():
                 self.on_accepted(job, now)
             case Finished(code="ok") if self._batcher and job.waiting and job.running:
@@ -171,7 +171,7 @@ class ShardDispatcher:
             effects += self._grants.grant_batch(job, shards, node, now)
             for shard in shards:
                 job.watches[shard].on_batched(now)
-                self._waits.charge(job, shard, now)
+                self._waits.charge(job, shard, node, now)
         return offers.with_batched_pushes(effects) if effects else []
 
     def _ahead(self, job: ActiveJob) -> int:
@@ -270,7 +270,7 @@ class ShardDispatcher:
         job.watches[shard].on_auctioned(placement.begins_at)
         pushed = offers.pushed(job, shard, node)
         granted = self._grants.grant(job, shard, node, now, placement.lot, placement.booking)
-        self._waits.charge(job, shard, now)
+        self._waits.charge(job, shard, node, now)
         return [*pushed, *granted]
 
     def _book_link(

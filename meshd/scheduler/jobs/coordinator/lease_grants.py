@@ -15,6 +15,7 @@ from itertools import batched
 from msgspec.structs import replace
 
 from meshd.core import Effect, Note, PayloadLost, ReportJob
+from meshd.core.gpus import GPUS_RESERVED
 from meshd.core.shortage import SHORTAGES
 from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator import offers, returning_holders, stages
@@ -424,6 +425,8 @@ class LeaseGrants:
             self._context.blob_holders.discard(cid, node)
         cause = Cause.RETURNED if phase is Phase.HELD else Cause.DECLINED
         until = decline.until
+        if decline.code == GPUS_RESERVED:
+            self._loads.on_gpus_reserved(node, now)
         if cause is Cause.RETURNED and decline.code in SHORTAGES:
             cause = Cause.SHORTAGE
             until = now

@@ -12,6 +12,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.stages import has_inputs, wait_ns
 from meshd.scheduler.jobs.source_names import source_name
 from meshd.scheduler.placement.estimates import claimed_ns
+from meshd.scheduler.placement.gpu_needs import accelerator_of
 from protocols.bounds import ENV_SIZE, INPUTS_MAX
 from protocols.guard import Members
 from protocols.job import Input, Offer, Passed, PassedFiles, inputs_digest
@@ -147,7 +148,7 @@ def options_of(
         environments=spec.environments or {},
         piped=bool(spec.piped),
         env=work.env or {},
-        accelerator=spec.accelerator or CPU,
+        accelerator=accelerator_of(spec, work) if work.kind == "onnx" else spec.accelerator or CPU,
         parts=spec.parts_of(files),
         image=image,
         user=work.user or None,

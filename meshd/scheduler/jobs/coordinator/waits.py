@@ -19,7 +19,8 @@ from meshd.scheduler.jobs.coordinator.requests import request_for
 from meshd.scheduler.jobs.states import WaitReason
 from meshd.scheduler.placement.broker import ResourceBroker
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by, slots_of
+from meshd.scheduler.placement.gpu_needs import gpu_share_on
 from meshd.scheduler.placement.job_keys import needed_features
 from meshd.scheduler.placement.load_reports import BID_AGE_MAX_NS
 from meshd.scheduler.placement.node_loads import LoadTable
@@ -114,10 +115,21 @@ class WaitPolicy:
         """Return the number of other jobs' shards that wait for the same nodes as these rows."""
         return self.queue.shards_beside(job, self._need_of(job, rows)) if self.queue else 0
 
-    def charge(self, job: ActiveJob, number: int, now: Instant, *, is_refund: bool = False) -> None:
-        """Count an offered row against its user's share, or take that back."""
-        slots = job.row.spec.work(job.spec_of(number)).limits.slots
-        work_ns = slots * job.watches[number].work_ns
+    def charge(
+        self, job: ActiveJob, number: int, node: NodeId, now: Instant, *, is_refund: bool = False
+    ) -> None:
+        """Count a row that was offered to a node against its user's share, or take that back.
+
+        GPUs count as their share of the node's slots, if that is more than the row's own slots.
+        """
+        spec = job.row.spec
+        work = spec.work(job.spec_of(number))
+        work_ns = work.limits.slots * job.watches[number].work_ns
+        if spec.accelerator or work.limits.gpus or work.limits.gpu_memory_mb:
+            cluster = self._broker.transfer_costs.cluster
+            share = gpu_share_on(spec, work, advertised_by(cluster, node))
+            slots = share * (slots_of(cluster, node) or 1)
+            work_ns = max(work_ns, round(slots * job.watches[number].work_ns))
         self.queue.shares.charge(job.user, -work_ns if is_refund else work_ns, now)
 
     def _member(self, job: ActiveJob, number: int) -> QueuedJob:
@@ -139,6 +151,7 @@ class WaitPolicy:
         speeds = {each.node: each.slots * each.speed * self._own_share(each) for each in able}
         request = request_for(job, work, rows)
         able = self._loads.with_room_for(request, able, now, counts_fair_share=False)
+        able = self._broker.with_gpu_waits(request, able, now)
         near = [each for each in able if not each.is_away] or able
         self._full_until = {node: at for node, at in self._full_until.items() if at > now}
         full = request.full_nodes.union(self._full_until)
@@ -169,7 +182,7 @@ class WaitPolicy:
             return job.name, first.stage
         hardware = (work.limits.slots, self._too_small_mb(work.limits), spec.accelerator)
         software = (work.kind, spec.python, tuple(spec.environments or ()), tuple(work.image or ()))
-        needs = (needs_network(spec), *needed_features(spec))
+        needs = (work.limits.gpu_demand, needs_network(spec), *needed_features(spec))
         return job.sink, spec.placement, needs, hardware, software, first.held_by
 
     def _too_small_mb(self, limits: Limits) -> int:

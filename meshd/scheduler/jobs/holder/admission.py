@@ -9,11 +9,13 @@ from meshd.core.trust.trust import Trust
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease
 from meshd.scheduler.jobs.holder.run_window import RunWindow
 from meshd.scheduler.jobs.ownership import trusts_others
-from meshd.scheduler.placement.queue_room import QUEUE_MAX, TURN_ROOM
+from meshd.scheduler.placement.gpu_pool import GpuLoan
+from meshd.scheduler.placement.queue_room import GPU_QUEUE_MAX, QUEUE_MAX, TURN_ROOM
 from meshd.scheduler.placement.slot_plan import Size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask, displaced_by
 from meshd.scheduler.power.solar_supply import AMPLE_POWER
 from meshd.scheduler.power.spacecraft import Spacecraft
+from protocols.gpus import GpuDemand
 from protocols.record import Beacon
 from protocols.types import Duration, NodeId
 
@@ -24,7 +26,7 @@ FOREIGN_SHARE = 3
 """Quota for the jobs of other operators: each may use at most `slots // FOREIGN_SHARE` slots.
 
 The quota is at least one slot. It counts all of the operator's unfinished shards on this node,
-including queued ones.
+including queued ones. The same fraction of the node's GPUs, but at least one, fills the quota.
 """
 
 
@@ -103,6 +105,14 @@ class ShardAdmission:
         """The code with which the node declines all work for the time being, or ""."""
         return "draining" if self.is_draining else self._disk.refusal
 
+    def ask_for_gpus(
+        self, scheduler: NodeId, task: SlotTask, demand: GpuDemand, is_optional: bool
+    ) -> None:
+        """Let a task need GPUs, unless it can do without and the node could not lend them."""
+        loan = GpuLoan(demand, self._trust.operator_of(scheduler) or "")
+        if demand.gpus and not (is_optional and self._schedule.gpus.refusal(loan)):
+            self._schedule.add_need(task, loan)
+
     def decide(
         self, scheduler: NodeId, kind: str, declared: Size, task: SlotTask
     ) -> AdmissionResult:
@@ -114,14 +124,19 @@ class ShardAdmission:
             return AdmissionResult("too-few-slots")
         if policy.is_memory_configured and policy.is_exceeded_by(declared):
             return AdmissionResult("too-little-memory")
+        if task.loan and (code := self._schedule.gpus.refusal(task.loan)):
+            return AdmissionResult(code)
         running, waiting = self._schedule.view()
         if code := self.window.refusal(len(running) + len(waiting)):
             return AdmissionResult(code)
         if over_quota := self._decide_over_quota(scheduler, task):
             return over_quota
         busy = self._schedule.running + len(waiting)
-        places = QUEUE_MAX + (TURN_ROOM if task.is_turn else 0)
-        if busy < policy.slots + places and len(self._held) < HELD_MAX:
+        extra = TURN_ROOM if task.is_turn else 0
+        rivals = {lease: each for lease, each in waiting.items() if each.loan} if task.loan else {}
+        if rivals and len(rivals) >= GPU_QUEUE_MAX + extra:
+            waiting = rivals
+        elif busy < policy.slots + QUEUE_MAX + extra and len(self._held) < HELD_MAX:
             return AdmissionResult()
         displaced = displaced_by(task, waiting)
         return AdmissionResult("" if displaced else "queue-full", displaced)
@@ -134,7 +149,13 @@ class ShardAdmission:
         quota = self.foreign_quota(scheduler)
         if quota is None:
             return None
-        if task.size.slots > quota:
+        gpu_quota = max(len(self._policy.gpus) // FOREIGN_SHARE, 1)
+
+        def used_by(each: SlotTask) -> float:
+            gpus = round(each.gpu_share * len(self._policy.gpus), 6)
+            return max(each.size.slots, quota * gpus / gpu_quota)
+
+        if used_by(task) > quota:
             return AdmissionResult("wider-than-quota")
         operator_of = self._trust.operator_of
         operator = operator_of(scheduler)
@@ -144,13 +165,13 @@ class ShardAdmission:
             for lease, each in (*running.items(), *waiting.items())
             if operator_of(self._held[lease].scheduler) == operator
         }
-        excess = sum(each.size.slots for each in (task, *theirs.values())) - quota
+        excess = round(sum(map(used_by, (task, *theirs.values()))) - quota, 6)
         if excess <= 0:
             return None
         enough = {
             lease: each
             for lease, each in theirs.items()
-            if lease in waiting and each.size.slots >= excess
+            if lease in waiting and used_by(each) >= excess
         }
         displaced = displaced_by(task, enough)
         return AdmissionResult("" if displaced else "foreign-share", displaced)

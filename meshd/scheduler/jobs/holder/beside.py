@@ -176,6 +176,8 @@ def _is_plain_command(offer: Offer) -> bool:
         beside=options.beside,
         inline_blobs=options.inline_blobs,
     )
+    if offer.limits.gpu_demand.gpus:
+        return False
     extras = (offer.model, offer.inputs, offer.state, offer.passed, offer.guardians, offer.is_turn)
     is_simple = offer.waits_ns is None and not (any(extras) or offer.limits.checkpoint_s)
     return offer.kind == "command" and options == plain and is_simple

@@ -13,10 +13,12 @@ from meshd.base.waits import Pace
 from meshd.cluster.outages import Outages
 from meshd.scheduler.jobs.holder.admission import ShardAdmission, WorkPolicy
 from meshd.scheduler.placement.candidates import NEVER_NS
+from meshd.scheduler.placement.gpu_pool import GpuLoan
 from meshd.scheduler.placement.slot_plan import Size, total_size
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.supply import PowerSupply
 from protocols.bounds import SPEED_MIN
+from protocols.gpus import GpuDemand, NodeGpus
 from protocols.job import Bid, Probe, Steal
 from protocols.jobspec import DEFAULT_PRIORITY
 from protocols.record import TEMPERATURE_MAX_K, Beacon, Condition, Power, PowerForecast
@@ -88,14 +90,22 @@ class Bidder[Key: Hashable]:
         declared = Size(probe.slots or 1, probe.memory_mb or 0)
         size = schedule.occupied_by(declared)
         task = SlotTask(scheduler, probe.priority, probe.work_ns, size=size, user=probe.user)
+        if probe.gpus:
+            demand = GpuDemand(1 if probe.gpu_memory_mb else probe.gpus, probe.gpu_memory_mb or 0)
+            self._admission.ask_for_gpus(scheduler, task, demand, bool(probe.is_gpu_optional))
+            size = task.size
         run_ns = self._policy.run_ns(probe.work_ns)
         code = self._admission.decide(scheduler, probe.kind, declared, task).code
         if not code and self._outages.obstacle(self._me, now, run_ns):
             code = "outage"
-        begins = None if code else self._supply.earliest(run_ns, now, declared.slots)
+        begins = (
+            None if code else self._supply.earliest(run_ns, now, declared.slots, (), task.gpu_share)
+        )
         if begins is None:
             begins = now
             code = code or self._supply.shortage
+        if task.loan and not (code or self._preemptible(now)):  # The plan pools all GPUs' memory.
+            begins = max(begins, schedule.gpus.soonest(task.loan)[0])
         times = () if code else schedule.free_ns(now, probe.priority, size, self._preemptible(now))
         free_ns = tuple(min(max(at, begins - now), REPORTED_WAIT_MAX_NS) for at in times)
         until = now + probe.hold_ns
@@ -186,13 +196,19 @@ class Bidder[Key: Hashable]:
 
     def free_slots(self, now: Instant) -> int:
         """Return the number of slots that are free and have power for another node's shard."""
-        if self._schedule.room.slots <= self._schedule.waiting or not self._policy.remote:
+        is_full = self._schedule.room.slots <= self._schedule.waiting and not self._policy.gpus
+        if is_full or not self._policy.remote:
             return 0
         if self._admission.window.code:
             return 0
         load = self.current_load(now)
         lacks_power = load.power is not None and load.power.begins_at > now
         return 0 if not load.slots or lacks_power else max(0, self._room().slots)
+
+    def idle_gpus(self) -> NodeGpus:
+        """Return the GPUs that another node's shard could have, as `GpuPool.idle` does."""
+        is_awaited = any(task.loan for task in self._schedule.view()[1].values())
+        return NodeGpus() if is_awaited else self._schedule.gpus.idle()
 
     def steals(self, count: int, now: Instant) -> list[Steal]:
         """Return requests for `count` shards that this node has room and power for.
@@ -202,6 +218,7 @@ class Bidder[Key: Hashable]:
         policy = self._policy
         room = self._room()
         run_ns = self._supply.affordable_ns(now)
+        gpus = self.idle_gpus() if policy.gpus else None
         return [
             Steal(
                 policy.kinds,
@@ -209,14 +226,18 @@ class Bidder[Key: Hashable]:
                 slots=room.slots // parts if room.slots // parts > 1 else None,
                 memory_mb=max(0, room.memory_mb) // parts if policy.memory_mb else None,
                 work_ns=None if run_ns is None else round(run_ns * policy.speed) // parts,
+                gpus=gpus and gpus.gpus // parts,
+                gpu_memory_mb=gpus and gpus.memory_mb // -(-parts // max(1, gpus.gpus)),
             )
             for parts in range(1, count + 1)
         ]
 
     def _room(self) -> Size:
-        """Return the slots and the memory that remain once all waiting shards have started."""
+        """Return the room that remains once the shards that do not wait for GPUs have started."""
         schedule = self._schedule
-        return schedule.room.minus(total_size(task.size for task in schedule.view()[1].values()))
+        tasks = schedule.view()[1].values()
+        sizes = (task.size for task in tasks if not task.loan or schedule.gpus.choose(task.loan))
+        return schedule.room.minus(total_size(sizes))
 
     def give_up(
         self,
@@ -238,7 +259,8 @@ class Bidder[Key: Hashable]:
         away_ns = 4 * trip_ns
 
         def is_runnable(key: Key) -> bool:
-            return _can_run(steal, *needs(key), schedule.view()[1][key].work_ns)
+            task = schedule.view()[1][key]
+            return _can_run(steal, *needs(key), task.work_ns) and _has_gpus(steal, task.loan)
 
         key = schedule.stealable(steal.speed, away_ns, now, is_runnable)
         if key is None and schedule.withdraw_proposals(now - self._pace.stretch(REPROPOSE_NS)):
@@ -252,6 +274,17 @@ def _can_run(steal: Steal, kind: str, size: Size, work_ns: Duration) -> bool:
     has_power = steal.work_ns is None or size.slots * work_ns <= steal.work_ns
     has_slots = size.slots <= (steal.slots or 1)
     return kind in steal.kinds and has_slots and has_memory and has_power
+
+
+def _has_gpus(steal: Steal, loan: GpuLoan | None) -> bool:
+    """Return whether the node that sent a request has a shard's GPUs free.
+
+    A node that counts no GPUs can run a model that asks only for an accelerator.
+    """
+    if loan is None or (loan.is_implied and steal.gpus is None):
+        return True
+    count, part_mb = loan.demand
+    return part_mb <= (steal.gpu_memory_mb or 0) if part_mb else count <= (steal.gpus or 0)
 
 
 def _priorities_of(waiting: Iterable[SlotTask]) -> tuple[int, ...] | None:

@@ -50,7 +50,8 @@ class Preemption:
         def affords(lease: Lease, victims: list[Lease]) -> bool:
             shard = self._held[lease]
             runs = [self._held[victim].run for victim in victims]
-            begins = self._supply.earliest(shard.run_ns, now, shard.offer.limits.slots, runs)
+            slots = shard.offer.limits.slots
+            begins = self._supply.earliest(shard.run_ns, now, slots, runs, shard.gpu_share)
             return begins is not None and begins <= now
 
         return self._schedule.victims(losses, affords)

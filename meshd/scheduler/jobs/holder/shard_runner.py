@@ -27,6 +27,7 @@ from meshd.core import (
     ShardLogged,
     StopShard,
 )
+from meshd.core.gpus import GPU_SHORTAGE
 from meshd.core.shortage import SHORTAGES
 from meshd.core.storage import DAMAGED, STORE_FAILED
 from meshd.core.trust.trust import Trust
@@ -40,9 +41,11 @@ from meshd.scheduler.jobs.holder.held_shard import (
     RunState,
     adoption_for,
     declared_size,
+    excess_warning,
     expected_run_ns,
     image_refusal,
     is_piped,
+    needed_gpus,
     with_own_wheels,
 )
 from meshd.scheduler.jobs.holder.overdue import OverdueRuns
@@ -55,6 +58,7 @@ from meshd.scheduler.jobs.holder.stopped_runs import StoppedRuns
 from meshd.scheduler.jobs.holder.timeliness import (
     OUTAGE_RETRY_NS,
     latest_start,
+    meeting_outage,
     powered_too_late,
     untimely_decline,
 )
@@ -109,6 +113,9 @@ class ShardRunner:
         forecast_end: Returns how far ahead this node may forecast its power.
     """
 
+    settle_claims: Callable[[], list[Effect]]
+    """Gives free GPUs to the claims that wait for them. The node's `GpuLender` does that."""
+
     def __init__(
         self,
         context: NodeContext,
@@ -136,7 +143,10 @@ class ShardRunner:
         self.handed_back: deque[Lease] = deque(maxlen=QUEUE_MAX)
         """The latest leases that were returned, perhaps within the event that accepted them."""
         self.held: dict[Lease, HeldShard] = {}
-        self.schedule = SlotSchedule[Lease](policy.slots, policy.speed, policy.memory_mb)
+        self.schedule = SlotSchedule[Lease](
+            policy.slots, policy.speed, policy.memory_mb, policy.gpus
+        )
+        self._gpus = self.schedule.gpus
         self._disk = context.cluster.own_disk
         self.admission = ShardAdmission(me, policy, trust, self.held, self.schedule, self._disk)
         self._window = self.admission.window
@@ -236,12 +246,14 @@ class ShardRunner:
         size = self.schedule.occupied_by(declared)
         task = SlotTask(scheduler, offer.priority, expected_ns, now, size=size, user=offer.user)
         task.is_turn = bool(offer.is_turn)
+        if offer.options or offer.limits.gpus or offer.limits.gpu_memory_mb:
+            self.admission.ask_for_gpus(scheduler, task, *needed_gpus(offer, self._features))
         refusal, displaced = self.admission.decide(scheduler, offer.kind, declared, task)
         if code := refusal or image_refusal(offer, self._features):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         run_ns = self.policy.run_ns(expected_ns)
-        meets_outage = bool(self._outages.obstacle(self._me, now, run_ns))
-        if decline := untimely_decline(offer, run_ns, self.supply, now, meets_outage=meets_outage):
+        outage = self._outages.obstacle(self._me, now, run_ns)
+        if decline := untimely_decline(offer, run_ns, task.gpu_share, self.supply, outage, now):
             return [self._messenger.send(scheduler, decline, now)]
         task.job = offer.job
         task.starts_by = latest_start(offer, run_ns, trip_ns)
@@ -291,6 +303,8 @@ class ShardRunner:
             shard.run_ns = self.policy.run_ns(task.work_ns)
             task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
             self.schedule.add(shard.lease, task)
+            if task.loan:
+                shard.borrow(task.loan, task.gpu_share)
         self._job_deadlines.set(shard.lease, offer.ends_at)
         self.renewals.on_held(shard, now)
         return shard
@@ -399,9 +413,7 @@ class ShardRunner:
         return []
 
     def _on_adopt(self, leader: NodeId, adopt: Adopt, now: Instant) -> list[Effect]:
-        """Transfer a held shard to the job's new leader under a new epoch, without
-        restarting it.
-        """
+        """Transfer a held shard to the job's new leader under a new epoch, without a restart."""
         before = (adopt.job, adopt.shard, adopt.held)
         lease = (adopt.job, adopt.shard, adopt.epoch)
         shard = self.held.get(before)
@@ -504,6 +516,8 @@ class ShardRunner:
         shard.state = RunState.QUEUED
         self.supply.end(shard.run, now)
         self.schedule.end(shard.lease)
+        if code == GPU_SHORTAGE:  # Other work is as safe as before.
+            return [*self._start(now), *self._hand_back(shard.lease, code, now)]
         running, waiting = self.schedule.view()
         self._window.on_shortage(code, len(running), now)
         excess = list(waiting)[self._window.size :]
@@ -605,37 +619,27 @@ class ShardRunner:
         return [] if shard is None else self._hand_back(shard.lease, STORE_FAILED, now)
 
     def _make_way(self, now: Instant) -> list[Effect]:
-        """Hand back the shards that cannot finish before this node's next planned outage.
-
-        A running shard that saves checkpoints stays until the last moment, because its progress is
-        not lost. Any other leaves as soon as it is known to be too long.
-        """
-        stops_at = self._outages.work_ends_at(self._me, now)
-        if stops_at is None:
-            return []
-        effects: list[Effect] = []
-        running, waiting = self.schedule.view()
-        for lease in (*running, *waiting):
-            shard = self.held[lease]
-            run_ns = round(shard.run_ns / shard.speed)
-            if shard.state is RunState.RUNNING:
-                ends_at = now if shard.offer.limits.checkpoint_s else shard.since + run_ns
-                must_go = max(now, ends_at) >= stops_at
-            else:
-                must_go = self._outages.obstacle(self._me, now, run_ns) is not None
-            if must_go:
-                effects += self._hand_back(lease, "outage", now, now + OUTAGE_RETRY_NS)
-        return effects
+        """Hand back the shards that cannot finish before this node's next planned outage."""
+        shards = [self.held[lease] for tasks in self.schedule.view() for lease in tasks]
+        late = meeting_outage(shards, self._outages, self._me, now)
+        return [e for at in late for e in self._hand_back(at, "outage", now, now + OUTAGE_RETRY_NS)]
 
     def on_outages_changed(self, now: Instant) -> list[Effect]:
         """Hand back the shards that an outage would interrupt, and start others in their slots."""
         return self._start(now) if self._outages.may_stop(self._me) else []
 
+    def on_gpus_changed(self, now: Instant) -> list[Effect]:
+        """Hand back the shards that run on a sick GPU, and those that can no longer get GPUs."""
+        effects: list[Effect] = []
+        for lease, code in self.schedule.stranded():
+            effects += self._hand_back(lease, code, now)
+        return effects + self.on_replica_load(0, now, "gpus")
+
     def on_replica_load(self, slots: float, now: Instant, source: str = "") -> list[Effect]:
         """Count model replicas or resident programs in the load and power. They block no slot."""
         self._slotless_loads[source] = slots
         slots = sum(self._slotless_loads.values())
-        self.supply.set_replica_load(min(slots, self.policy.slots), now)
+        self.supply.set_replica_load(min(slots, self.policy.slots), now, self._gpus.claimed_share)
         self.bidder.set_replica_load(slots, now)
         return self._start(now)
 
@@ -660,10 +664,8 @@ class ShardRunner:
     # --- starting and preempting shards ---------------------------------------------------------
 
     def _start(self, now: Instant) -> list[Effect]:
-        """Queue the shards whose inputs have arrived, and start as many as slots and
-        power allow.
-        """
-        effects: list[Effect] = []
+        """Queue the shards whose inputs have arrived, and start all that have room and power."""
+        effects = self.settle_claims() if self._gpus.claims else []
         for lease in self._blobs.take_ready():
             if self.held[lease].is_beside:
                 effects += self._run_beside(self.held[lease], now)
@@ -680,7 +682,7 @@ class ShardRunner:
         """Yield the shards of a run's job that wait only for a slot. This changes nothing."""
         job = self._runs[run].offer.job if run in self._runs else None
         for shard in self.held.values():
-            if shard.state is RunState.QUEUED and shard.offer.job == job:
+            if shard.state is RunState.QUEUED and shard.offer.job == job and not shard.loan:
                 yield shard.run_order()
 
     def _run(self, shard: HeldShard, now: Instant) -> list[Effect]:
@@ -689,14 +691,9 @@ class ShardRunner:
         shard.since = now
         self._runs[shard.run] = shard
         self._watch_run(shard, now)
-        size = declared_size(shard.offer)
-        if not self.policy.is_exceeded_by(size):
+        if not self.policy.is_exceeded_by(declared_size(shard.offer)):
             return [shard.run_order()]
-        text = (
-            f"[warning: the shard declares {size.memory_mb} MB of memory, but its node has "
-            f"{self.policy.memory_mb} MB, so it runs alone there; lower limits.memory_mb]\n"
-        )
-        warning = self._reports.progress(shard, LogOutput(*shard.lease, text), now)
+        warning = self._reports.progress(shard, excess_warning(shard, self.policy.memory_mb), now)
         return [shard.run_order(), *warning]
 
     def _run_beside(self, shard: HeldShard, now: Instant) -> list[Effect]:
@@ -722,7 +719,8 @@ class ShardRunner:
             return False  # Workers could not tell the two runs apart.
         if self._window.code and len(self.schedule.view()[0]) >= self._window.size:
             return False
-        speed = self.supply.begin(shard.run, shard.run_ns, now, shard.offer.limits.slots)
+        slots = shard.offer.limits.slots
+        speed = self.supply.begin(shard.run, shard.run_ns, now, slots, shard.gpu_share)
         shard.speed = speed or shard.speed
         if speed is None:
             unpowered.append(lease)
@@ -775,7 +773,7 @@ class ShardRunner:
         self._cancel_timers(lease)
         is_running = shard.state is RunState.RUNNING
         has_slot = is_running and not shard.is_beside
-        if has_slot and has_grace_period(shard.offer.kind, shard.offer.options):
+        if has_slot and (shard.loan or has_grace_period(shard.offer.kind, shard.offer.options)):
             self.schedule.stop(lease, shard.run, now)
         else:
             self.schedule.end(lease)

@@ -43,6 +43,9 @@ It leaves time for an offer that is already on its way.
 STEAL_BACKOFF = Backoff(SEARCH_GAP_NS, 16 * SECOND)
 """Delay between requests to a node that gives up no shard."""
 
+GPU_RUN_NS = 10 * SECOND
+"""Wait that a node with a free GPU assumes for each shard that waits for the GPUs of another."""
+
 REQUESTS_MAX = 16
 """Maximum number of shards that a node with many free slots requests in one search."""
 
@@ -157,6 +160,9 @@ class WorkStealing:
             if candidate.node != self._me
         ]
         queues = [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
+        if self._runner.policy.gpus and any(self._runner.bidder.idle_gpus()):
+            queued = self._loads.queued_for_gpus
+            queues = [(node, ns + GPU_RUN_NS * queued(node, now), to) for node, ns, to in queues]
         return [queue for queue in queues if not PLACEMENT.is_gap(queue[2])]
 
     def _requests(self, victim: NodeId, count: int, now: Instant) -> list[Effect]:
