@@ -11,16 +11,18 @@ import time
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import unquote
 
 import msgspec
+from packaging.utils import parse_wheel_filename
+from packaging.version import Version
 
 from meshd.base.distribution import install_command
 from meshd.base.intake.documents import format_toml
 from meshd.host.adapters.atomic_file import write_atomically
+from meshd.host.adapters.terminal import working
 from meshd.host.dependencies.index_settings import IndexSettings, index_settings
 from meshd.host.dependencies.origins import (
     INDEX_OPTION,
@@ -32,7 +34,7 @@ from meshd.host.dependencies.origins import (
     without_credentials,
 )
 from meshd.host.dependencies.uv_settings import FILE_VARIABLES
-from meshd.host.dependencies.wheels import file_digest, pack_wheel
+from meshd.host.dependencies.wheels import InstalledPackage, file_digest
 from meshd.host.jobfiles.content import BlobSet, Content
 from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
@@ -45,7 +47,7 @@ RESOLVED_S = 3_600
 UNUSED_S = 14 * 86_400
 """Time after which a wheel that has not been used is removed from the user's cache."""
 
-_FORMAT = 3
+_FORMAT = 4
 """Version of the layout of packed wheels. A cached resolution of another layout is not reused."""
 
 _UNREAD_SETTINGS = "during settings discovery"
@@ -108,11 +110,8 @@ def resolve(
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd", "wheels")
     key = repr((inputs, _local_wheels(requirements))).encode()
     entry = cache / f"{hashlib.sha256(key).hexdigest()[:32]}.json"
-    with suppress(OSError, msgspec.DecodeError):
-        if 0 <= time.time_ns() - entry.stat().st_mtime_ns < RESOLVED_S * 10**9:
-            wheels = msgspec.json.decode(entry.read_bytes(), type=list[ResolvedWheel])
-            if all(Path(wheel.path).is_file() for wheel in wheels):
-                return wheels
+    if (wheels := _read_entry(entry, RESOLVED_S)) is not None:
+        return wheels
     try:
         cache.mkdir(mode=0o700, parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=cache) as folder:
@@ -123,6 +122,16 @@ def resolve(
         raise MeshError("unwritable-file", message) from None
     _remove_unused(cache)
     return wheels
+
+
+def _read_entry(entry: Path, age_s_max: int) -> list[ResolvedWheel] | None:
+    """Return the wheels that a file in the cache lists, or None if it is too old or one is gone."""
+    with suppress(OSError, msgspec.DecodeError):
+        if 0 <= time.time_ns() - entry.stat().st_mtime_ns < age_s_max * 10**9:
+            wheels = msgspec.json.decode(entry.read_bytes(), type=list[ResolvedWheel])
+            if all(Path(wheel.path).is_file() for wheel in wheels):
+                return wheels
+    return None
 
 
 def _local_wheels(requirements: Sequence[str]) -> list[bytes]:
@@ -181,19 +190,61 @@ def _fetch(
         raise InputError(error.code, error.message + hint * bool(at_fault)) from None
     packages = folder.absolute() / "packages"
     install = ["install", "--no-deps", "--requirements", "-", "--prefix", str(packages)]
+    install += ["--link-mode", "hardlink"]
     # uv's cache knows a wheel from a folder only by its name and version, which a rebuild keeps.
-    local = {normalised(name.partition("-")[0]) for name in settings.local_wheels}
-    locked = re.findall(r"^([a-z0-9-]+)==", lock, re.MULTILINE)
-    install += [f"--reinstall-package={name}" for name in locked if name in local]
+    local = _local_packages(lock, settings.local_wheels)
+    install += [f"--reinstall-package={name}" for name in sorted(local)]
     install += _pinning(names_in(lock.splitlines()), settings, folder, "--requirements")
     _run_pip([*install, *target], settings, lock)
-    distributions = sorted(packages.glob("lib/*/site-packages/*.dist-info"))
-    if len(distributions) > WHEELS_MAX:
-        message = f"they need {len(distributions)} packages, and the limit is {WHEELS_MAX}"
+    wheels = _pack(sorted(packages.glob("lib/*/site-packages/*.dist-info")), local, folder.parent)
+    if len(wheels) > WHEELS_MAX:
+        message = f"they need {len(wheels)} packages, and the limit is {WHEELS_MAX}"
         raise InputError("bad-requirement", message)
-    pack = partial(pack_wheel, cache=folder.parent)
-    with ThreadPoolExecutor(os.cpu_count()) as threads:  # zlib releases the interpreter's lock.
-        return list(threads.map(lambda each: _stored(each, pack(each)), distributions))
+    return wheels
+
+
+def _local_packages(lock: str, wheels: list[str]) -> set[str]:
+    """Return the packages of a lock whose version is among the file names of some wheels."""
+    offered: set[tuple[str, Version]] = set()
+    for wheel in wheels:
+        with suppress(ValueError):
+            offered.add(parse_wheel_filename(wheel)[:2])
+    locked = re.findall(r"^([a-z0-9-]+)==([^\s;]+)", lock, re.MULTILINE)
+    return {name for name, version in locked if (name, Version(version)) in offered}
+
+
+def _pack(distributions: list[Path], local: set[str], cache: Path) -> list[ResolvedWheel]:
+    """Return the wheels of installed distributions, and pack those that the cache lacks.
+
+    Args:
+        local: The names of the packages that uv unpacks anew each time.
+    """
+    packages = list(map(InstalledPackage.from_folder, distributions))
+    total = sum(package.size for package in packages)
+    done = 0
+
+    def on_packed(size: int) -> None:
+        nonlocal done
+        done += size
+        advance(min(1.0, done / max(1, total)))
+
+    def wheels_of(package: InstalledPackage) -> list[ResolvedWheel]:
+        key = package.key(is_cached_by_uv=normalised(package.stem.partition("-")[0]) not in local)
+        entry = cache / f"{key}.json"
+        if (wheels := _read_entry(entry, UNUSED_S)) is None:
+            wheels = [_stored(package, path) for path in package.pack(cache / key, on_packed)]
+            write_atomically(entry, msgspec.json.encode(wheels))
+        else:
+            on_packed(package.size)
+        for path in (entry, *(wheel.path for wheel in wheels)):
+            os.utime(path)
+        return wheels
+
+    with (
+        working(f"packing {len(packages)} packages of {total >> 20:,} MiB") as advance,
+        ThreadPoolExecutor(os.cpu_count()) as threads,  # zstd releases the interpreter's lock.
+    ):
+        return [wheel for wheels in threads.map(wheels_of, packages) for wheel in wheels]
 
 
 def _lock(
@@ -241,11 +292,13 @@ def _pinning(names: set[str], settings: IndexSettings, folder: Path, *option: st
     return [*option, (folder / "pyproject.toml").absolute().as_uri()]
 
 
-def _stored(dist_info: Path, path: Path) -> ResolvedWheel:
-    os.utime(path)
+def _stored(package: InstalledPackage, path: Path) -> ResolvedWheel:
     content = Content.of(path)
     if content.size > BLOB_BYTES_MAX:
-        message = f"the wheel of {dist_info.stem} exceeds the limit of {BLOB_BYTES_MAX:,} bytes"
+        message = (
+            f"a file of {package.stem} exceeds the limit of {BLOB_BYTES_MAX:,} bytes even when "
+            "compressed; put the package in an image, or install it on the nodes"
+        )
         raise InputError("bad-requirement", message)
     return ResolvedWheel(str(path), BlobSet().add(content))
 

@@ -33,7 +33,7 @@ Python skips the form feed. The shell takes it for the start of a command, which
 
 def script_body(path: Path) -> bytes | None:
     """Return the rest of a script that uv has made start this process's Python, or else None."""
-    script = _read_script(path)
+    script = read_script(path)
     match = _DIRECT.match(script)
     own = Path(sys.executable).parent.resolve()
     if not match or Path(os.fsdecode(match[1])).resolve() != own:
@@ -55,12 +55,12 @@ def repair_scripts(folder: Path) -> None:
     """Replace uv's shell command in the scripts of an environment's `bin` folder."""
     for path in folder.iterdir():
         if path.is_file() and not path.is_symlink():
-            script = _read_script(path)
+            script = read_script(path)
             if match := _THROUGH_SHELL.match(script):
                 path.write_bytes(with_launcher(script[match.end() :]))
 
 
-def _read_script(path: Path) -> bytes:
+def read_script(path: Path) -> bytes:
     """Return the contents of a script, or nothing for another file, which may be large."""
     with path.open("rb") as file:
         return b"#!" + file.read() if file.read(2) == b"#!" else b""

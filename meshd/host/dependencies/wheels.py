@@ -7,55 +7,134 @@ path of the caller's machine, so the same package always gets the same CID.
 
 import hashlib
 import os
-import shutil
 import zipfile
+from collections import deque
+from collections.abc import Callable, Iterator
 from importlib.metadata import Distribution
 from pathlib import Path
+from typing import BinaryIO, NamedTuple
 
-from meshd.host.adapters.atomic_file import replacing_file
+from meshd.host.adapters.atomic_file import fsync_path, replacing_file
 from meshd.host.dependencies.shebangs import PLACEHOLDER, script_body
+from meshd.host.jobfiles.content import Content
+from protocols.bounds import BLOB_BYTES_MAX
+
+WHEEL_BYTES = BLOB_BYTES_MAX * 15 // 16
+"""Size of the files after which a package continues in another wheel, so that each fits a blob."""
+
+_ZSTD_LEVEL = -1
+"""The level of Zstandard that packs PyTorch as well as zlib's lowest, and seven times as fast."""
 
 _LOCAL_FILES = ("INSTALLER", "REQUESTED", "RECORD", "direct_url.json", "uv_cache.json")
 """The files in a `.dist-info` folder that describe one installation, and not the package."""
 
 
-def pack_wheel(dist_info: Path, cache: Path) -> Path:
-    """Return the wheel of a distribution in a prefix, packing it unless `cache` already has it.
+class _Member(NamedTuple):
+    """One file of a wheel."""
+
+    name: str
+    content: Content
+    mode: int
+
+
+class InstalledPackage(NamedTuple):
+    """A distribution in a prefix, with its files as its wheel has them.
 
     Scripts get their `#!python` back, and those of entry points are left out, so that the node's
     installer treats them as in the original wheel.
     """
-    dist_info = dist_info.resolve()
-    distribution = Distribution.at(dist_info)
-    scripts = dist_info.parents[3] / "bin"
-    local = {dist_info / name for name in _LOCAL_FILES}
-    for group in ("console_scripts", "gui_scripts"):
-        local |= {scripts / point.name for point in distribution.entry_points.select(group=group)}
-    paths = {Path(os.path.normpath(dist_info.parent / file)) for file in distribution.files or ()}
-    members = sorted((_member_name(path, dist_info), path) for path in paths - local)
-    # The hashes in a RECORD are the package's own claim, and may be missing.
-    contents = [(name, file_digest(path)) for name, path in members]
-    key = hashlib.sha256(repr(contents).encode()).hexdigest()[:32]
-    wheel = cache / f"{dist_info.stem}.{key}.zip"
-    if wheel.exists():
-        return wheel
-    # The lowest level is several times as quick as the default, and adds few bytes.
-    with (
-        replacing_file(wheel) as file,
-        zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive,
-    ):
-        for name, source in members:
-            body = script_body(source) if source.parent == scripts else None
-            if body is None:
-                _add_file(archive, name, source)
+
+    stem: str
+    """The name and version, as in "torch-2.9.0"."""
+    members: list[_Member]
+
+    @classmethod
+    def from_folder(cls, dist_info: Path) -> InstalledPackage:
+        dist_info = dist_info.resolve()
+        distribution = Distribution.at(dist_info)
+        scripts = dist_info.parents[3] / "bin"
+        local = {dist_info / name for name in _LOCAL_FILES}
+        for group in ("console_scripts", "gui_scripts"):
+            local |= {scripts / each.name for each in distribution.entry_points.select(group=group)}
+        files = distribution.files or ()
+        members = []
+        for path in {Path(os.path.normpath(dist_info.parent / file)) for file in files} - local:
+            body = script_body(path) if path.parent == scripts else None
+            content = Content.of(path if body is None else PLACEHOLDER + body)
+            mode = 0o755 if path.stat().st_mode & 0o100 else 0o644
+            members.append(_Member(_member_name(path, dist_info), content, mode))
+        return cls(dist_info.stem, sorted(members, key=lambda member: member.name))
+
+    @property
+    def size(self) -> int:
+        return sum(member.content.size for member in self.members)
+
+    def key(self, *, is_cached_by_uv: bool) -> str:
+        """Return a name that changes whenever the package's files do.
+
+        The hashes in a RECORD are only the package's own claim. A hard link into uv's cache is
+        therefore known by its inode and time, which spares reading it, and any other by its hash.
+        """
+        identities: list[object] = []
+        for name, content, mode in self.members:
+            source = content.extents[0].source
+            if not isinstance(source, Path):
+                identity: object = source
+            elif is_cached_by_uv and (status := source.stat()).st_nlink > 1:
+                identity = status.st_ino, status.st_size, status.st_mtime_ns
             else:
-                with archive.open(name, "w") as packed:
-                    packed.write(PLACEHOLDER + body)
-        record = f"{dist_info.name}/RECORD"
-        with archive.open(record, "w") as packed:
-            for name in (*dict(members), record):
-                packed.write('"{}",,\n'.format(name.replace('"', '""')).encode())
-    return wheel
+                identity = file_digest(source)
+            identities.append((name, mode, identity))
+        return f"{self.stem}.{hashlib.sha256(repr(identities).encode()).hexdigest()[:32]}"
+
+    def pack(self, prefix: Path, on_packed: Callable[[int], None]) -> Iterator[Path]:
+        """Write the package's wheels, and yield their paths, which start with `prefix`.
+
+        A very large package takes several. Each further one is a distribution of its own, such as
+        "torch_part2", whose files an installer puts into the same folders.
+
+        Args:
+            on_packed: Receives the size of each chunk that has been packed.
+        """
+        name, _, version = self.stem.partition("-")
+        # Each wheel's `.data` folder bears its own name, so those files stay with the metadata.
+        own = (f"{self.stem}.dist-info/", f"{self.stem}.data/")
+        first = [member for member in self.members if member.name.startswith(own)]
+        rest = deque(member for member in self.members if not member.name.startswith(own))
+        number = 1
+        while number == 1 or rest:
+            title = name if number == 1 else f"{name}_part{number}"
+            wheel = Path(f"{prefix}.{number}.zip")
+            with replacing_file(wheel) as file, _new_archive(file) as archive:
+                for member in first if number == 1 else _metadata(title, version):
+                    _add(archive, member, on_packed)
+                room = WHEEL_BYTES if number == 1 else float("inf")
+                while rest and file.tell() + rest[0].content.size <= room:
+                    _add(archive, rest.popleft(), on_packed)
+                    room = WHEEL_BYTES
+                record = f"{title}-{version}.dist-info/RECORD"
+                names = (each.replace('"', '""') for each in (*archive.namelist(), record))
+                _add(archive, _text(record, "".join(f'"{each}",,\n' for each in names)))
+            fsync_path(wheel)
+            yield wheel
+            number += 1
+
+
+def _new_archive(file: BinaryIO) -> zipfile.ZipFile:
+    return zipfile.ZipFile(file, "w", zipfile.ZIP_ZSTANDARD, compresslevel=_ZSTD_LEVEL)
+
+
+def _metadata(name: str, version: str) -> list[_Member]:
+    """Return the files that make an archive the wheel of a distribution."""
+    folder = f"{name}-{version}.dist-info"
+    return [
+        _text(f"{folder}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"),
+        _text(f"{folder}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"),
+    ]
+
+
+def _text(name: str, text: str) -> _Member:
+    return _Member(name, Content.of(text.encode()), 0o644)
 
 
 def _member_name(path: Path, dist_info: Path) -> str:
@@ -70,13 +149,14 @@ def _member_name(path: Path, dist_info: Path) -> str:
     return f"{dist_info.stem}.data/data/{inner}"
 
 
-def _add_file(archive: zipfile.ZipFile, name: str, source: Path) -> None:
+def _add(
+    archive: zipfile.ZipFile, member: _Member, on_packed: Callable[[int], None] = lambda size: None
+) -> None:
     """Add a file with its executable bit, but without its time."""
-    status = source.stat()
-    is_large = status.st_size > 1 << 30
-    with source.open("rb") as content, archive.open(name, "w", force_zip64=is_large) as packed:
-        shutil.copyfileobj(content, packed)
-    archive.getinfo(name).external_attr = (0o755 if status.st_mode & 0o100 else 0o644) << 16
+    with archive.open(member.name, "w", force_zip64=member.content.size > 1 << 30) as packed:
+        for chunk in member.content.chunks():
+            on_packed(packed.write(chunk))
+    archive.getinfo(member.name).external_attr = member.mode << 16
 
 
 def file_digest(path: Path) -> bytes:

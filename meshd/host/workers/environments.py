@@ -4,6 +4,10 @@ Building runs none of the wheels' code: uv installs them, offline, and Python co
 bytecode. The cache is in the daemon's home, which the sandbox hides. A command sees only its own
 environment, and read-only, so no job can change what a later one imports.
 
+A large wheel is installed alone, as a *layer*: an entry of its own, whose files every environment
+with that wheel gets as hard links. It is thus unpacked, compiled, verified and counted once. An
+environment marks the layers that it uses, and ends with any of them.
+
 An environment that a resident program has used is marked, and is deleted once no version on the
 node needs it. The mark is an empty file, so it outlasts a restart and cannot be half written.
 
@@ -13,6 +17,7 @@ Unpacked container images share this cache and its limit (see `node_images.py`).
 import hashlib
 import os
 import re
+import shutil
 import subprocess
 import tempfile
 import time
@@ -27,19 +32,19 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
-from functools import partial
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
 import trio
 
-from meshd.host.adapters.atomic_file import fsync_path
+from meshd.host.adapters.atomic_file import fsync_path, write_atomically
 from meshd.host.adapters.disk_space import ROWS_RESERVE_BYTES, check_space, free_bytes
 from meshd.host.adapters.processes import expendable
 from meshd.host.dependencies.resolve import uv_program
-from meshd.host.dependencies.shebangs import repair_scripts
+from meshd.host.dependencies.shebangs import read_script, repair_scripts
 from meshd.host.images.paths import remove_tree
 from meshd.host.workers.interpreters import Interpreter
 from meshd.host.workers.tree_checksums import CHECKSUMS_FILE, is_intact, record_checksums
@@ -56,11 +61,17 @@ Build: TypeAlias = Callable[[Path, Reserve], Awaitable[int]]
 Verify: TypeAlias = Callable[[], Awaitable[None]]
 """Verifies the blobs from which an entry is about to be built, or raises MeshError."""
 
+Report: TypeAlias = Callable[[str], None]
+"""Adds a line of progress to the log of the command that waits for an entry."""
+
 ENVIRONMENTS_FOLDER = "environments"
 """Name of the folder, next to a daemon's blob store, that caches Python environments and images."""
 
 ENVIRONMENTS_BYTES = 8 << 30
 """Default size limit of the cache. The least recently used environments are evicted."""
+
+LAYER_BYTES = 1 << 20
+"""Size from which a wheel is a layer. Smaller ones are installed faster together."""
 
 BYTECODE_S_MAX = 600
 """Time limit for compiling an environment to bytecode. The rest is compiled on import."""
@@ -80,9 +91,17 @@ _SIZE_FILE = "size"
 _MARK_PREFIX = ".meshd-resident-"
 """Start of the name of the file that marks a resident program's environment. A hash follows."""
 
+_LAYER_PREFIX = ".meshd-layer-"
+"""Start of the name of the file by which an environment names a layer. The layer's key follows."""
+
+_NOUN = "Python environment"
+"""What error messages call an environment, or one of its layers."""
+
+_OWN_FILE = re.compile(rf"{_SIZE_FILE}|{CHECKSUMS_FILE}|pyvenv\.cfg|\.meshd-.*")
+"""Pattern of the files at the top of an environment that belong to no wheel."""
+
 _RESERVED = re.compile(
-    r"[^/]+\.data/((scripts|data/bin)/python[0-9.]*"
-    rf"|data/({_SIZE_FILE}|{CHECKSUMS_FILE}|pyvenv\.cfg))(/.*)?",
+    rf"[^/]+\.data/((scripts|data/bin)/python[0-9.]*|data/({_OWN_FILE.pattern}))(/.*)?",
     re.IGNORECASE,
 )
 """Pattern of the paths in a wheel that would replace a file of the environment itself."""
@@ -113,13 +132,43 @@ class EnvironmentCache:
         self._needed_marks: set[str] = set()
         """The marks of the environments that resident programs need."""
 
-    def using(
-        self, python: Interpreter, wheels: Mapping[Cid, Path], verify: Verify | None = None
-    ) -> AbstractAsyncContextManager[Path]:
-        """Hold the virtual environment that has these wheels, as `holding` does."""
-        identity = ["uv", python.version, python.base_program, *sorted(wheels)]
-        build = partial(_build_environment, python, list(wheels.values()))
-        return self.holding("Python environment", identity, build, verify, _mark_of(wheels))
+    @asynccontextmanager
+    async def using(
+        self,
+        python: Interpreter,
+        wheels: Mapping[Cid, Path],
+        verify: Verify | None = None,
+        report: Report = lambda line: None,
+    ) -> AsyncIterator[Path]:
+        """Hold the virtual environment that has these wheels, and its layers, as `holding` does.
+
+        Args:
+            report: Receives a line of progress before each layer that must be built.
+        """
+        base = [python.version, python.base_program]
+        large = {cid: ["layer", *base, cid] for cid in sorted(wheels) if _is_large(wheels[cid])}
+        small = [path for cid, path in wheels.items() if cid not in large]
+        mark = _mark_of(wheels)
+
+        async def build_layer(number: int, wheel: Path, target: Path, reserve: Reserve) -> int:
+            self._check_size(_NOUN, await trio.to_thread.run_sync(total_bytes))
+            name = await trio.to_thread.run_sync(_name_of, wheel)
+            report(f"meshd: installing {name} ({number} of {len(large)} large wheels)\n")
+            return await _build_environment(python, [wheel], target, reserve)
+
+        total_bytes = cache(partial(_unpacked_bytes, list(wheels.values())))
+        async with AsyncExitStack() as held:
+            for identity in large.values():  # Building one layer must not evict the next.
+                held.enter_context(self._in_use(_key_of(identity)))
+            layers = []
+            for number, (cid, identity) in enumerate(large.items(), 1):
+                build = partial(build_layer, number, wheels[cid])
+                layer = self.holding(_NOUN, identity, build, verify, mark, among=len(large))
+                layers.append(await held.enter_async_context(layer))
+            identity = ["uv", *base, *sorted(wheels), *(layer.name for layer in layers)]
+            build = partial(_build_environment, python, small)
+            async with self.holding(_NOUN, identity, build, verify, mark, layers) as folder:
+                yield folder
 
     def keep_for_residents(self, environments: Iterable[Iterable[Cid]]) -> None:
         """Set the environments that resident programs need, each given by its wheels.
@@ -132,13 +181,14 @@ class EnvironmentCache:
         """Delete the environments that resident programs have used, and no longer need.
 
         One that a job is using only loses its mark, and so stays cached like any other of a job.
+        So does a layer that another environment has.
         """
-        for mark in self._find_marks():
+        for mark in sorted(self._find_marks(), key=lambda mark: bool(_dependents(mark.parent))):
             entry = mark.parent
             async with self._locks.setdefault(entry.name, trio.Lock()):
                 if mark.name in self._needed_marks or not os.access(mark, os.F_OK):
                     continue
-                if entry.name in self._users:
+                if entry.name in self._users or _dependents(entry):
                     with suppress(OSError):
                         mark.unlink()
                 else:
@@ -158,6 +208,8 @@ class EnvironmentCache:
         build: Build,
         verify: Verify | None = None,
         mark: str = "",
+        layers: Sequence[Path] = (),
+        among: int = 1,
     ) -> AsyncIterator[Path]:
         """Yield the folder of an entry, which is built if necessary and not evicted while in use.
 
@@ -169,20 +221,22 @@ class EnvironmentCache:
             build: Creates the entry if the cache lacks it.
             verify: Runs before `build`.
             mark: The name of the file that marks the entry if a resident program needs it.
+            layers: The entries, held by the caller, whose files this one gets after `build`.
+            among: The number of entries that are used together, and so divide `SCRUB_SHARE`.
 
         Raises:
             MeshError: "environment-failed" if the build fails or the cache has no room for the
                 entry, or "disk-full".
         """
-        key = hashlib.sha256(os.fsencode("\n".join(identity))).hexdigest()[:32]
+        key = _key_of(identity)
         with self._in_use(key):
             async with self._locks.setdefault(key, trio.Lock()):
                 if time.monotonic() >= self._scrub_at.get(key, 0):
-                    await self._scrub(key)
+                    await self._scrub(key, among)
                 if not is_complete(self.folder / key):
                     if verify is not None:
                         await verify()
-                    await self._build(noun, key, build)
+                    await self._build(noun, key, build, layers, among)
                 with suppress(OSError):  # Without its mark, the entry is left to eviction.
                     if mark in self._needed_marks:
                         (self.folder / key / mark).touch()
@@ -224,13 +278,13 @@ class EnvironmentCache:
                 is_present = is_complete(source)
             return is_present and await _copy(source, target)
 
-    async def _scrub(self, key: str) -> None:
+    async def _scrub(self, key: str, among: int = 1) -> None:
         """Verify the files of a complete entry, and mark it as incomplete if one is damaged."""
         entry = self.folder / key
         if not is_complete(entry):
             return
         try:
-            with self._timed(key):
+            with self._timed(key, among):
                 if not await trio.to_thread.run_sync(is_intact, entry, _SIZE_FILE):
                     (entry / _SIZE_FILE).unlink()
         except OSError as error:
@@ -238,13 +292,13 @@ class EnvironmentCache:
             raise MeshError("store-failed", message) from error
 
     @contextmanager
-    def _timed(self, key: str) -> Iterator[None]:
+    def _timed(self, key: str, among: int) -> Iterator[None]:
         """Time a pass over an entry's files, and set when the next one is due."""
         begun = time.monotonic()
         yield
         now = time.monotonic()
         self._scrub_at = {other: at for other, at in self._scrub_at.items() if at > now}
-        self._scrub_at[key] = begun + (now - begun) / SCRUB_SHARE
+        self._scrub_at[key] = begun + (now - begun) * among / SCRUB_SHARE
 
     @contextmanager
     def _in_use(self, key: str) -> Iterator[None]:
@@ -254,7 +308,9 @@ class EnvironmentCache:
         finally:
             self._users -= Counter([key])
 
-    async def _build(self, noun: str, key: str, build: Build) -> None:
+    async def _build(
+        self, noun: str, key: str, build: Build, layers: Sequence[Path], among: int
+    ) -> None:
         """Build an entry. It counts as complete only when its size has been written."""
         target = self.folder.absolute() / key
 
@@ -264,11 +320,13 @@ class EnvironmentCache:
 
         try:
             self.folder.mkdir(mode=0o700, exist_ok=True)
-            await trio.to_thread.run_sync(_remove, target)  # A killed daemon may have left a part.
+            await _delete(target)  # It may be damaged, or a killed daemon may have left a part.
             size = await build(target, reserve)
             await self._make_room(noun, key, size)
-            with self._timed(key):
+            with self._timed(key, among):
                 await trio.to_thread.run_sync(record_checksums, target, _SIZE_FILE)
+            for layer in layers:
+                await trio.to_thread.run_sync(_link_layer, layer, target)
             (target / _SIZE_FILE).write_text(str(size))
         except (OSError, EOFError, RuntimeError, ValueError, zipfile.BadZipFile) as why:
             message = f"the node cannot build the {noun}: {why}"
@@ -289,13 +347,7 @@ class EnvironmentCache:
             usage = {path: _usage(path) for path in others}
             sizes = {path: self._reserved.get(path.name, usage[path][1]) for path in others}
             needed = size + sum(sizes[path] for path in others if path.name in self._users)
-            if needed > self._bytes_max:
-                beside = " together with those in use" if needed > size else ""
-                message = (
-                    f"the {noun} needs {-(-needed >> 20):,} MiB{beside}, but the node "
-                    f"allows {self._bytes_max >> 20:,}; raise its --environments-max-mb"
-                )
-                raise MeshError("environment-failed", message)
+            self._check_size(noun, needed, " together with those in use" * (needed > size))
             self._reserved[key] = size
             total = size + sum(sizes.values())
             for path in sorted(others, key=lambda path: (self._is_needed(path), usage[path])):
@@ -303,6 +355,14 @@ class EnvironmentCache:
                     total -= sizes[path]
                     async with self._locks.setdefault(path.name, trio.Lock()):
                         await _delete(path)
+
+    def _check_size(self, noun: str, needed: int, beside: str = "") -> None:
+        if needed > self._bytes_max:
+            message = (
+                f"the {noun} needs {-(-needed >> 20):,} MiB{beside}, but the node "
+                f"allows {self._bytes_max >> 20:,}; raise its --environments-max-mb"
+            )
+            raise MeshError("environment-failed", message)
 
     def _is_needed(self, entry: Path) -> bool:
         return any(os.access(entry / mark, os.F_OK) for mark in self._needed_marks)
@@ -313,16 +373,52 @@ def is_complete(entry: Path) -> bool:
     return os.access(entry / _SIZE_FILE, os.F_OK)
 
 
+def _key_of(identity: Sequence[str]) -> str:
+    return hashlib.sha256(os.fsencode("\n".join(identity))).hexdigest()[:32]
+
+
+def _is_large(wheel: Path) -> bool:
+    return os.access(wheel, os.F_OK) and wheel.stat().st_size >= LAYER_BYTES
+
+
+def _dependents(layer: Path) -> list[Path]:
+    """Return the environments that have the files of an entry."""
+    return [mark.parent for mark in layer.parent.glob(f"*/{_LAYER_PREFIX}{layer.name}")]
+
+
+def _link_layer(layer: Path, target: Path) -> None:
+    """Give an environment those files of a layer that it lacks, with scripts of its own."""
+    (target / f"{_LAYER_PREFIX}{layer.name}").touch()
+    for folder, _, names in layer.walk():
+        trio.from_thread.check_cancelled()
+        inner = target / folder.relative_to(layer)
+        inner.mkdir(exist_ok=True)
+        if folder == layer:
+            names = [name for name in names if not _OWN_FILE.fullmatch(name)]
+        for name in set(names).difference(path.name for path in inner.iterdir()):
+            if folder == layer / "bin" and (script := read_script(folder / name)):
+                moved = script.replace(layer.name.encode(), target.name.encode(), 1)
+                write_atomically(inner / name, moved, 0o555)
+                continue
+            try:
+                os.link(folder / name, inner / name)
+            except OSError:  # a file system without hard links
+                shutil.copy2(folder / name, inner / name)
+
+
 def _mark_of(wheels: Iterable[Cid]) -> str:
     """Return the mark of an environment, which is the same whichever interpreter has built it."""
     return _MARK_PREFIX + hashlib.sha256(" ".join(sorted(set(wheels))).encode()).hexdigest()[:32]
 
 
 async def _delete(entry: Path) -> None:
-    """Remove an entry, which first ceases to count as complete."""
-    with suppress(OSError):
-        (entry / _SIZE_FILE).unlink()
-    await trio.to_thread.run_sync(_remove, entry)
+    """Remove an entry and those that have its files. All first cease to count as complete."""
+    entries = [*_dependents(entry), entry]
+    for each in entries:
+        with suppress(OSError):
+            (each / _SIZE_FILE).unlink()
+    for each in entries:
+        await trio.to_thread.run_sync(_remove, each)
 
 
 async def _build_environment(
@@ -419,10 +515,17 @@ async def _install(target: Path, wheels: list[Path]) -> None:
 
 
 def _stage(path: Path, folder: str) -> str:
-    """Check a wheel's paths, link it into a folder under a name that uv accepts, and return that.
+    """Link a wheel into a folder under a name that uv accepts, and return that.
 
     The caller has chosen the wheel for this platform, so the name has the tags that fit any.
     """
+    link = f"./{_name_of(path)}-py3-none-any.whl"
+    Path(folder, link).symlink_to(path.absolute())
+    return link
+
+
+def _name_of(path: Path) -> str:
+    """Check a wheel's paths, and return its name and version, as in "torch-2.9.0"."""
     with zipfile.ZipFile(path) as wheel:
         names = [member.filename for member in wheel.infolist() if not member.is_dir()]
     for name in names:
@@ -430,9 +533,7 @@ def _stage(path: Path, folder: str) -> str:
             raise ValueError(f"a wheel has a file with the invalid path {name[:200]!r}")
     for match in filter(None, map(_DIST_INFO.fullmatch, names)):
         package, _, version = match[1].rpartition("-")
-        link = f"./{package.replace('-', '_')}-{version}-py3-none-any.whl"
-        Path(folder, link).symlink_to(path.absolute())
-        return link
+        return f"{package.replace('-', '_')}-{version}"
     raise ValueError("a wheel has no metadata")
 
 

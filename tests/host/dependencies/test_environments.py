@@ -4,6 +4,7 @@ import os
 import sys
 import zipfile
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,9 +13,10 @@ import trio
 
 from meshd.base.python_version import python_platform, python_version
 from meshd.client.requirements import add_requirements
+from meshd.host.dependencies import wheels as packing
 from meshd.host.dependencies.resolve import resolve
 from meshd.host.jobfiles.content import BlobSet
-from meshd.host.workers.environments import EnvironmentCache
+from meshd.host.workers.environments import LAYER_BYTES, EnvironmentCache
 from meshd.host.workers.interpreters import find_interpreters, own_interpreter
 from protocols.errors import InputError, MeshError
 from protocols.types import Cid
@@ -115,6 +117,41 @@ def test_rebuilt_wheel_of_the_same_size_and_time_is_read_again(
         wheel = make_wheel(index, "mine", files={"mine.py": text}, requires=text)
         os.utime(wheel, (0, 0))
         assert resolved(form.format(wheel.name)) == text * 2
+
+
+def test_a_changed_list_neither_reads_nor_packs_a_package_again(
+    index: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page = tmp_path / "simple" / "heavy"
+    page.mkdir(parents=True)
+    wheel = make_wheel(page, "heavy")
+    (page / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
+    make_wheel(index, "light")
+    make_wheel(index, "heavy", "0.1")  # Another version in a folder does not make it local.
+    monkeypatch.delenv("PIP_NO_INDEX")
+    monkeypatch.setenv("PIP_INDEX_URL", page.parent.as_uri())
+    (before,) = resolve(["heavy"], python_version(), python_platform())
+    inode = Path(before.path).stat().st_ino
+    hashed: list[Path] = []
+    monkeypatch.setattr(packing, "file_digest", hashed.append)
+    assert before in resolve(["heavy", "light"], python_version(), python_platform())
+    assert Path(before.path).stat().st_ino == inode
+    assert {path.name for path in hashed if path.suffix == ".py"} == {"light.py"}
+
+
+async def test_a_package_beyond_one_blob_is_installed_from_several_wheels(
+    index: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(packing, "WHEEL_BYTES", 15_000)
+    files = {f"vast/{size}.so": Random(size).randbytes(size) for size in (9_000, 9_001, 20_000)}
+    make_wheel(index, "vast", files={**files, "vast-1.0.data/data/table.txt": ""})
+    wheels = resolve(["vast"], python_version(), python_platform())
+    assert len(wheels) == 4
+    cache = EnvironmentCache(tmp_path / "node cache")
+    async with cache.using(PYTHON, {wheel.cid: Path(wheel.path) for wheel in wheels}) as folder:
+        packages = folder / f"lib/python{python_version()}/site-packages"
+        assert {name: (packages / name).read_bytes() for name in files} == files
+        assert (folder / "table.txt").is_file()
 
 
 def test_requirements_suit_the_oldest_patch_release_that_can_meet_them(index: Path) -> None:
@@ -244,6 +281,65 @@ async def test_environment_is_built_once_and_survives_a_restart(tmp_path: Path) 
         for _ in range(3):
             nursery.start_soon(use, shared)
     await use(EnvironmentCache(tmp_path / "cache"))
+
+
+def layer_wheel(folder: Path, name: str) -> dict[Cid, Path]:
+    """Return a wheel that is a layer, and whose script prints the version of "other"."""
+    module = "def main(): import other; print(other.VERSION)"
+    files: dict[str, str | bytes] = {f"{name}.bin": bytes(LAYER_BYTES), f"{name}.py": module}
+    return {Cid(name): make_wheel(folder, name, files=files)}
+
+
+def other_wheel(folder: Path, version: str) -> dict[Cid, Path]:
+    return {Cid(version): make_wheel(folder, "other", version)}
+
+
+async def test_environments_share_a_large_wheel_until_it_is_damaged(tmp_path: Path) -> None:
+    heavy = layer_wheel(tmp_path, "heavy")
+    lines: list[str] = []
+
+    async def use(version: str) -> Path:
+        restarted = EnvironmentCache(tmp_path / "cache", 2 * LAYER_BYTES)
+        wheels = heavy | other_wheel(tmp_path, version)
+        async with restarted.using(PYTHON, wheels, report=lines.append) as folder:
+            run = await trio.run_process([folder / "bin" / "heavy-tool"], capture_stdout=True)
+            assert run.stdout.decode() == f"{version}\n"
+            return folder / f"lib/python{python_version()}/site-packages/heavy.bin"
+
+    first = await use("1")
+    assert first.samefile(await use("2"))
+    assert lines == ["meshd: installing heavy-1.0 (1 of 1 large wheels)\n"]
+    first.chmod(0o600)
+    first.write_bytes(b"damaged")
+    for version in "21":
+        assert (await use(version)).read_bytes() == bytes(LAYER_BYTES)
+    assert len(lines) == 2
+
+
+async def test_a_layer_is_evicted_with_the_environments_that_have_its_files(tmp_path: Path) -> None:
+    cache = EnvironmentCache(tmp_path / "cache", 2 * LAYER_BYTES)
+    wheels = {name: layer_wheel(tmp_path, name) for name in "ab"}
+    for name in "ab":
+        async with cache.using(PYTHON, wheels[name]):
+            pass
+    assert {path.name for path in cache.folder.rglob("*.bin")} == {"b.bin"}
+    with pytest.raises(MeshError, match="needs 3 MiB, but the node allows 2"):
+        async with cache.using(PYTHON, wheels["a"] | wheels["b"]):
+            pass
+
+
+async def test_a_dropped_layer_stays_while_another_environment_has_it(tmp_path: Path) -> None:
+    cache = EnvironmentCache(tmp_path / "cache")
+    shared = layer_wheel(tmp_path, "shared")
+    dropped = shared | layer_wheel(tmp_path, "own")
+    cache.keep_for_residents([dropped])
+    for wheels in (dropped, shared):
+        async with cache.using(PYTHON, wheels) as folder:
+            pass
+    cache.keep_for_residents([])
+    await cache.delete_dropped()
+    assert folder.is_dir()
+    assert [path.name for path in cache.folder.rglob("*.bin")] == ["shared.bin"] * 2
 
 
 @pytest.mark.parametrize(
