@@ -5,6 +5,7 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
+from protocols.gpus import GPU_MEMORY_MB_MAX, GPUS_MAX
 from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
 
 NodeSelector: TypeAlias = str | tuple[str, ...]
@@ -15,6 +16,8 @@ LinkRate: TypeAlias = Annotated[float, Meta(ge=1, le=1e15)]
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
 Mebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 30)]
 MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
+GpuCount: TypeAlias = Annotated[int, Meta(ge=0, le=GPUS_MAX)]
+GpuMemory: TypeAlias = Annotated[int, Meta(ge=1, le=GPU_MEMORY_MB_MAX)]
 TransferMemory: TypeAlias = Annotated[int, Meta(ge=TRANSFER_MEMORY_MB, le=TRANSFER_MEMORY_MB_MAX)]
 Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
 Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]
@@ -22,6 +25,9 @@ Positive: TypeAlias = Annotated[float, Meta(gt=0)]
 
 DEFAULT_EPOCH = "2026-01-01T12:00:00Z"
 """The mission time at which a scenario without the key `epoch` starts."""
+
+MODELLED_KEYS = ("gpus", "gpu_memory_mb")
+"""The keys of `Hardware` that only a simulation acts on. A daemon has the GPUs of its machine."""
 
 _SETTING_OF_KEY = {"memory_mb": "memory", "speed": "compute_speed", "labels": "label"}
 """The daemon's setting for each key of `Hardware` whose name differs from it."""
@@ -64,6 +70,9 @@ class Hardware(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The labels by which a job or a service can select these nodes."""
     transfer_memory_mb: TransferMemory | UnsetType = UNSET
     throughput_bps: LinkRate | UnsetType = UNSET
+    gpus: GpuCount | UnsetType = UNSET
+    """Number of GPUs that each of these nodes has."""
+    gpu_memory_mb: GpuMemory | UnsetType = UNSET
 
 
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -89,5 +98,5 @@ def daemon_settings(hardware: Hardware) -> dict[str, Any]:
     return {
         _SETTING_OF_KEY.get(key, key): value
         for key, value in msgspec.structs.asdict(hardware).items()
-        if key != "nodes" and value is not UNSET
+        if key not in ("nodes", *MODELLED_KEYS) and value is not UNSET
     }

@@ -6,7 +6,6 @@ other policies are simple heuristics or models of well-known schedulers. They le
 gossip (`BeaconPolicy`) or from probes (`ProbingPolicy`).
 """
 
-import heapq
 from collections.abc import Sequence
 
 import numpy as np
@@ -16,7 +15,7 @@ from meshd.scheduler.placement.slots import left_ns
 from protocols.types import Instant
 from sim.benchmarks.constellation import sending_ns
 from sim.benchmarks.placement_run import PlacementPolicy, PlacementRun
-from sim.benchmarks.workloads import BenchmarkShard
+from sim.benchmarks.workloads import GPUS_MAX, BenchmarkShard
 
 SLOTS_MAX = 4
 """Largest number of execution slots that a satellite in the placement benchmark can have."""
@@ -34,17 +33,20 @@ spread work.
 
 
 class Oracle(PlacementPolicy):
-    """A greedy policy that knows the state of every slot and the true run time of every shard."""
+    """A greedy policy that knows the state of every slot and GPU, and every true run time."""
 
     def __init__(self, run: PlacementRun) -> None:
         self._run = run
         self._speed = np.array([host.speed for host in run.hosts])
         self._free = np.full((len(run.hosts), SLOTS_MAX), NEVER_NS)
         """Time at which each slot will have finished its assigned shards, by satellite and slot."""
+        self._gpu_free = np.full((len(run.hosts), GPUS_MAX), NEVER_NS)
+        """The same times for each GPU."""
         self._coming: list[dict[int, BenchmarkShard]] = [{} for _ in run.hosts]
         """Shards that are assigned to each satellite but have not reached its queue yet."""
         for node, host in enumerate(run.hosts):
             self._free[node, : host.slots] = 0
+            self._gpu_free[node, : host.gpus] = 0
         self._transfer_ns = sending_ns(run.world.input_bytes)
 
     def work_ns(self, shard: BenchmarkShard) -> int:
@@ -73,35 +75,59 @@ class Oracle(PlacementPolicy):
         first[list(self._run.dead)] = NEVER_NS
         for shard in sorted(shards, key=lambda shard: -self.work_ns(shard)):
             begin = np.maximum(first, ready)
+            if shard.job.gpus:
+                begin = np.maximum(begin, self._gpu_free.min(axis=1))
             run = np.rint(self.work_ns(shard) / speed).astype(np.int64)
             node = int((begin + run + back).argmin())
-            self._free[node, self._free[node].argmin()] = begin[node] + run[node]
+            self._book(node, shard, int(begin[node]), int(run[node]))
             first[node] = max(int(first[node]), int(self._free[node].min()))
             self._coming[node][id(shard)] = shard
             if node != home:
                 ready[over == over[node]] += self._transfer_ns
             self._run.offer(shard, home, node, now)
 
+    def _book(self, node: int, shard: BenchmarkShard, ready: Instant, run_ns: int) -> None:
+        """Give a shard the first free slot of a satellite, and its first free GPU if it needs one.
+
+        A shard that waits for a GPU takes the last slot that is free by then, which leaves the
+        earlier ones for backfilling.
+        """
+        slots = self._free[node]
+        slot = slots.argmin()
+        begin = max(ready, slots[slot])
+        if shard.job.gpus:
+            gpus = self._gpu_free[node]
+            begin = max(begin, gpus.min())
+            slot = np.where(slots <= begin, slots, -1).argmax()
+            gpus[gpus.argmin()] = begin + run_ns
+        slots[slot] = begin + run_ns
+
     def on_load_changed(self, node: int, now: Instant) -> None:
-        """Recompute when a satellite's slots become free.
+        """Recompute when a satellite's slots and GPUs become free.
 
         The earlier prediction may be wrong, because shards can start late or out of order.
         """
         schedule = self._run.schedules[node]
-        speed = self._run.hosts[node].speed
+        host = self._run.hosts[node]
         running, waits = schedule.view()
-        times = [
-            now + self.left_ns(shard, now - task.begun_at, speed)
+        ends = [
+            (now + self.left_ns(shard, now - task.begun_at, host.speed), shard.job.gpus)
             for (shard, _), task in running.items()
         ]
-        times += [now] * (schedule.slots - len(times))
-        heapq.heapify(times)
+        self._free[node, : host.slots] = _padded([at for at, _ in ends], host.slots, now)
+        self._gpu_free[node, : host.gpus] = _padded(
+            [at for at, gpus in ends if gpus], host.gpus, now
+        )
         waiting = [shard for shard, _ in waits]
         for shard in waiting:
             self._coming[node].pop(id(shard), None)
         for shard in (*waiting, *self._coming[node].values()):
-            heapq.heapreplace(times, times[0] + round(self.work_ns(shard) / speed))
-        self._free[node, : schedule.slots] = times
+            self._book(node, shard, 0, round(self.work_ns(shard) / host.speed))
+
+
+def _padded(ends: list[Instant], count: int, now: Instant) -> list[Instant]:
+    """Return when each of `count` slots or GPUs is free, given the ends of the runs on them."""
+    return ends + [now] * (count - len(ends))
 
 
 class EstimateOracle(Oracle):

@@ -11,16 +11,17 @@ from itertools import count
 from typing import Any, Protocol, Self, TypeAlias
 
 import numpy as np
+from meshd.scheduler.placement.gpu_pool import GpuLoan
 
 from meshd.network.membership.membership import MISSED_NS
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile
 from meshd.scheduler.jobs.coordinator.lease_deadline import lease_length_ns
-from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.estimates import RuntimeEstimates
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from meshd.scheduler.power.supply import Mains, PowerSupply, Usage
+from protocols.gpus import GpuDemand
 from protocols.record import Power
 from protocols.types import SECOND, Duration, Instant
 from sim.benchmarks.constellation import (
@@ -154,15 +155,12 @@ class PlacementRun:
         self.world = world
         self.seed = seed
         self.mesh = self._network(layout)
-        self.hosts = hosts_of(seed, self.mesh.satellites)
+        self.hosts = hosts_of(seed, self.mesh.satellites, has_gpus=world.gpu_load > 0)
         self.link_queues = LinkQueues(self.mesh)
         craft = CRAFT if world.crafts else None
-        self.work_policies = [
-            WorkPolicy(host.slots, craft=craft, speed=world.declared_speed(host))
-            for host in self.hosts
-        ]
+        self.work_policies = [world.work_policy(host, craft) for host in self.hosts]
         self.schedules: list[SlotSchedule[ShardAttempt]] = [
-            SlotSchedule(each.slots, each.speed) for each in self.work_policies
+            SlotSchedule(each.slots, each.speed, gpus=each.gpus) for each in self.work_policies
         ]
         self.lights = lights_of(world, self.mesh)
         self.supplies = supplies_of(world, self.hosts, self.lights)
@@ -242,7 +240,10 @@ class PlacementRun:
         if node in self.dead:
             self._lost(shard, node, now)
             return
-        self.schedules[node].add(key, SlotTask(name_of(home), 5, shard.expected_ns, now))
+        task = SlotTask(name_of(home), 5, shard.expected_ns, now)
+        if shard.job.gpus:
+            self.schedules[node].add_need(task, GpuLoan(GpuDemand(shard.job.gpus)))
+        self.schedules[node].add(key, task)
         self._policy.on_load_changed(node, now)
         if node == home:
             self._ready(shard, attempt, node, now)

@@ -56,6 +56,9 @@ PASS_POLICIES: dict[str, Callable[[Any], PlacementPolicy]] = {
 }
 """The policies for the workload with passes, which does not model sunlight."""
 
+GPU_POLICIES = (ORACLE, "estimates alone", WHOLE_NODES)
+"""The policies for a workload with GPUs. The others know only slots."""
+
 FIRST_HELD_OUT_SEED = 100
 """Lowest seed that was not used to tune placement. Reported results use seeds from here on."""
 
@@ -165,6 +168,8 @@ def _run_policies(
     known = PASS_POLICIES if workload.passes else POLICIES
     runs = []
     for policy in policies:
+        if workload.gpu_load and policy not in GPU_POLICIES:
+            continue
         if policy == WHOLE_NODES:
             score = WholeNodeRun(workload, seed, layout).run()
             runs.append(PolicyRun(name, WHOLE_NODES, seed, score))

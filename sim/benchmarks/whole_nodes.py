@@ -8,11 +8,12 @@ the bytes of large files move as flows.
 from dataclasses import replace
 from functools import partial
 
+from msgspec import UNSET
+
 from meshd.core import RunShard, SendFrame
 from meshd.network.blobs.paths import MULTIPATH_BYTES_MIN
 from meshd.orbits.contacts import ContactPlan
 from meshd.orbits.contacts.planned_links import links_in_plan
-from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.errors import InputError
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import HOUR, MILLISECOND, SECOND, Cid, Duration, Instant
@@ -61,7 +62,7 @@ class WholeNodeRun:
         assert not obstacle_to_whole_nodes(workload)
         self._workload = workload
         self._mesh = snapshot_of(seed, layout)
-        self._hosts = hosts_of(seed, self._mesh.satellites)
+        self._hosts = hosts_of(seed, self._mesh.satellites, has_gpus=workload.gpu_load > 0)
         self._plan = frozen_plan(self._mesh)
         options = WorldOptions(
             roster="all",
@@ -97,8 +98,7 @@ class WholeNodeRun:
 
     def _start_nodes(self) -> None:
         for name, host in zip(self._plan.names, self._hosts, strict=True):
-            work = WorkPolicy(host.slots, speed=self._workload.declared_speed(host))
-            self.world.add(name, name, work, host.speed)
+            self.world.add(name, name, self._workload.work_policy(host), host.speed)
         self.world.start()
         self.world.run_until(START_NS)
 
@@ -122,7 +122,7 @@ class WholeNodeRun:
             model=files.add(MODEL_BYTES, "model"),
             estimate_s=1.0,
             output_bytes=workload.output_bytes,
-            limits=Limits(wall_s=DEADLINE_NS / SECOND),
+            limits=Limits(wall_s=DEADLINE_NS / SECOND, gpus=job.gpus or UNSET),
             deadline_s=DEADLINE_NS / SECOND,
             sink=world.hosts[home].id,
         )

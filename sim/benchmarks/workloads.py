@@ -4,6 +4,8 @@ import math
 from dataclasses import dataclass, field, replace
 from random import Random
 
+from meshd.scheduler.jobs.holder.admission import WorkPolicy
+from meshd.scheduler.power.spacecraft import Spacecraft
 from protocols.errors import InputError
 from protocols.types import HOUR, SECOND, Duration, Instant
 from sim.benchmarks.constellation import CITIES, SATELLITES
@@ -17,6 +19,12 @@ SHARDS_MAX = 16
 
 SPEEDS = (0.6, 1.0, 2.0)
 """Relative compute speeds from which each satellite's speed is chosen at random."""
+
+GPUS_MAX = 2
+"""Largest number of GPUs that a satellite in the placement benchmark can have."""
+
+GPU_MB = 16_384
+"""Memory of each GPU, in mebibytes."""
 
 GOSSIP_S = 0.5
 """Usual interval at which satellites publish their load for the baseline policies."""
@@ -63,6 +71,11 @@ class PlacementWorkload:
     """Time by which the warm-up is extended, so that coordinators can learn from run times."""
     transfer_memory_mb: int | None = None
     """Each whole node's memory for data in flight, or None to derive it. Models have no windows."""
+    gpu_load: float = 0.0
+    """Load that further jobs offer to the GPUs, of which each of their shards needs one.
+
+    With 0, the satellites have no GPUs.
+    """
 
     def with_inputs_of(self, size_bytes: int) -> PlacementWorkload:
         """Return this workload with inputs of another size, and outputs that are no larger."""
@@ -72,6 +85,11 @@ class PlacementWorkload:
     def declared_speed(self, host: SatelliteCapacity) -> float:
         """Return the speed that a satellite advertises."""
         return host.speed if self.declares_speeds else 1.0
+
+    def work_policy(self, host: SatelliteCapacity, craft: Spacecraft | None = None) -> WorkPolicy:
+        """Return the work policy with which a satellite's node is configured."""
+        speed = self.declared_speed(host)
+        return WorkPolicy(host.slots, craft=craft, speed=speed, gpus=(GPU_MB,) * host.gpus)
 
     @property
     def has_stale_gossip(self) -> bool:
@@ -128,7 +146,10 @@ PASSES = PlacementWorkload(
 )
 """The workload for a fleet without lasers. It is about twice what the stations can run alone."""
 
-WORKLOADS = (*LOADS, *HARDER, PASSES)
+GPUS = PlacementWorkload("gpus", 0.4, gpu_load=0.8).with_inputs_of(1_000)
+"""The workload with GPUs. Its other jobs use 40% of the slots, and those with GPUs about 25%."""
+
+WORKLOADS = (*LOADS, *HARDER, PASSES, GPUS)
 """All workloads of `meshsim judge`, in the order of the results table."""
 
 
@@ -166,6 +187,8 @@ class BenchmarkJob:
     left: int = 0
     """Number of shards whose results have not been delivered yet."""
     done_at: Instant = 0
+    gpus: int = 0
+    """Number of GPUs that each shard needs beside its slot, which is 0 or 1."""
 
     @property
     def deadline_ns(self) -> Duration:
@@ -179,12 +202,22 @@ class SatelliteCapacity:
 
     slots: int
     speed: float
+    gpus: int = 0
 
 
-def hosts_of(seed: int, satellites: int = SATELLITES) -> list[SatelliteCapacity]:
-    """Generate a random number of slots (1 to 4) and a random speed for each satellite."""
+def hosts_of(
+    seed: int, satellites: int = SATELLITES, *, has_gpus: bool = False
+) -> list[SatelliteCapacity]:
+    """Generate a random number of slots (1 to 4) and a random speed for each satellite.
+
+    Args:
+        has_gpus: Whether each also gets 0 to `GPUS_MAX` GPUs, but no more than it has slots.
+    """
     rng = random_stream(seed, "judge", "hosts")
-    return [SatelliteCapacity(rng.randint(1, 4), rng.choice(SPEEDS)) for _ in range(satellites)]
+    hosts = [SatelliteCapacity(rng.randint(1, 4), rng.choice(SPEEDS)) for _ in range(satellites)]
+    if not has_gpus:
+        return hosts
+    return [replace(host, gpus=min(host.slots, rng.randint(0, GPUS_MAX))) for host in hosts]
 
 
 def jobs_of(
@@ -194,9 +227,19 @@ def jobs_of(
 
     The same seed gives the same jobs, so every policy is tested on identical input.
     """
-    rng = random_stream(seed, "judge", "jobs")
     capacity = sum(host.slots * host.speed for host in hosts)
-    jobs_a_s = world.load * capacity / world.work_s / ((1 + SHARDS_MAX) / 2)
+    jobs = _arrivals(world, random_stream(seed, "judge", "jobs"), world.load * capacity)
+    if gpu_capacity := sum(host.gpus * host.speed for host in hosts):
+        rng = random_stream(seed, "judge", "GPU jobs")
+        jobs += _arrivals(world, rng, world.gpu_load * gpu_capacity, gpus=1)
+    return sorted(jobs, key=lambda job: job.at)
+
+
+def _arrivals(
+    world: PlacementWorkload, rng: Random, demand: float, gpus: int = 0
+) -> list[BenchmarkJob]:
+    """Generate jobs whose shards would keep `demand` slots of speed 1 busy on average."""
+    jobs_a_s = demand / world.work_s / ((1 + SHARDS_MAX) / 2)
     most = jobs_a_s * 4 * world.burst / (3 + world.burst)
     jobs: list[BenchmarkJob] = []
     now = 0.0
@@ -209,7 +252,7 @@ def jobs_of(
         if now % (4 * quarter_s) >= quarter_s and rng.random() > 1 / world.burst:
             continue
         city = hot if rng.random() < world.hot else rng.randrange(CITIES)
-        job = BenchmarkJob(round(now * SECOND), city)
+        job = BenchmarkJob(round(now * SECOND), city, gpus=gpus)
         count = rng.randint(1, SHARDS_MAX)
         job.shards = [_shard(job, world, rng) for _ in range(count)]
         job.left = count

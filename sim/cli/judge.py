@@ -149,6 +149,7 @@ def judge(
     compared. The policy `meshd` is the daemons' placement code in a model of the mesh. The oracle
     knows every satellite's state and every run time, and places each shard where it ends first.
     In the workload `passes`, satellites have no lasers and the oracle also knows their contacts.
+    The workload `gpus` compares only whole nodes with the oracles.
     Seeds below 100 were used to tune meshd's placement, so use higher ones for a fair comparison.
 
     Example: meshsim judge --seeds 6 --worlds 80%
@@ -201,15 +202,18 @@ def _workloads(text: str, layout: Layout | None, whole: bool) -> list[PlacementW
     for workload in (each for each in WORKLOADS if each.name in names):
         if layout is not None and workload.passes:
             problem = f"the world {workload.name} has a fleet of its own"
-            options = "--constellation and --catalog"
+            advice = "without --constellation and --catalog"
+        elif workload.gpu_load and not whole:
+            problem = f"only whole nodes have the GPUs of the world {workload.name}"
+            advice = "with --whole"
         elif whole and (obstacle := obstacle_to_whole_nodes(workload)):
             problem = f"whole nodes cannot run the world {workload.name}, because {obstacle}"
-            options = "--whole"
+            advice = "without --whole"
         else:
             workloads.append(workload)
             continue
         if text:
-            fail(f"{problem}; run it without {options}", EXIT_USAGE)
+            fail(f"{problem}; run it {advice}", EXIT_USAGE)
         print_status(f"Left out: {problem}.")
     return workloads
 

@@ -50,6 +50,7 @@ REMEDIES = {
     "uplink": "raise link.uplink_rate_bps, or add stations",
     "lasers": "raise link.isl_rate_bps",
     "slots": "raise node.slots or node.speed, or add satellites",
+    "gpus": "raise node.gpus or node.speed, or add satellites",
     "power": "give node.craft a larger array or battery, or add satellites",
     "heat": "give node.craft a larger radiator, or add satellites",
     "downlink": "raise link.downlink_rate_bps, or add stations",
@@ -66,8 +67,9 @@ Vary = Annotated[
         metavar="KEY=VALUES",
         help="Scenario key and its values, smallest first: a list (1,2,4), a range (1..6) or a "
         "range with a step (6..24:6). The key satellites fills the constellation's planes with "
-        "that number, and stations takes that many from the top of the scenario's list. Repeat the "
-        "option to try every combination; the first key matters most.",
+        "that number, stations takes that many from the top of the scenario's list, and gpus gives "
+        "each satellite that many. Repeat the option to try every combination; the first key "
+        "matters most.",
     ),
 ]
 RunAll = Annotated[

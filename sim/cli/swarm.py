@@ -30,6 +30,7 @@ from sim.fuzz.campaign import CampaignResult, SeedCost, run_campaign
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario, select_seeds
+from sim.fuzz.gpus import GPU_SEEDS, GPU_SOMETIMES
 from sim.fuzz.ledgers import LEDGER_SEEDS, LEDGER_SOMETIMES
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LOST_DISK_SOMETIMES
 from sim.fuzz.pairs import all_pairs, never_met
@@ -184,6 +185,8 @@ def _goals_of(seed: int) -> tuple[str, ...]:
         return LOST_DISK_SOMETIMES
     if seed in LEDGER_SEEDS:
         return LEDGER_SOMETIMES
+    if seed in GPU_SEEDS:
+        return GPU_SOMETIMES
     if seed in ABSENCE_SEEDS:
         return ABSENCE_SOMETIMES
     if seed in SILENCE_SEEDS:

@@ -19,6 +19,7 @@ from protocols.record import Body, Presence, Record, Signer, Statement, sign
 from protocols.types import HOUR, SECOND, Cid, Duration, Instant, LinkId, NodeId
 from sim.engine.blob_store import MemoryBlobStore
 from sim.engine.medium import Link
+from sim.engine.modelled_gpus import HostGpus
 from sim.engine.program_space import ProgramSpace
 from sim.engine.sick_disk import SickDisk
 from sim.engine.starvation import Kernel
@@ -196,6 +197,7 @@ class Host:
     disk: Disk = field(default_factory=Disk)
     blobs: MemoryBlobStore = field(default_factory=MemoryBlobStore)
     kernel: Kernel = field(default_factory=Kernel)
+    gpus: HostGpus | None = None
     links: dict[LinkId, Link] = field(default_factory=dict)
     """The links that are up at this host's end."""
     runs: dict[str, int] = field(default_factory=dict)
@@ -289,6 +291,8 @@ class Host:
         self.is_paused = False
         self.stepped_ns = 0
         self.blobs.crash()
+        if self.gpus:
+            self.gpus.on_killed()
         self.wake_at = self.deadline = None
 
     def check_wake_loop(self, now: Instant) -> None:

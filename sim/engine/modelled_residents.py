@@ -1,6 +1,7 @@
 """Modelled resident programs, which run for ever, crash, hang or fill their folders."""
 
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Literal, TypeAlias
 
 from meshd.core import (
@@ -13,6 +14,7 @@ from meshd.core import (
 )
 from meshd.core.disk_monitor import FREE_BYTES_MIN
 from meshd.core.folder_quota import FolderQuota, FolderUse, scratch_limit
+from meshd.core.gpus import GPU_SHORTAGE
 from meshd.core.shortage import SHORTAGES
 from protocols.errors import MeshError
 from protocols.jobspec import STOP_GRACE_S
@@ -114,6 +116,13 @@ def harm_resident(host: Host) -> tuple[str, str]:
     return (f"{SHORTAGES[code]} [{code}]" if code else "exit status 137"), code
 
 
+def lend_gpus(host: Host, order: RunResident, end: Callable[[str, str], None]) -> None:
+    """Give a resident program its GPUs. If one is sick, `end` gets a message and a code."""
+    if host.gpus and (grant := order.shard.gpus):
+        message = f"{SHORTAGES[GPU_SHORTAGE]} [{GPU_SHORTAGE}]"
+        host.gpus.lend(order.run, grant, lambda: end(message, GPU_SHORTAGE))
+
+
 def set_folder_use(simulator: Simulator, host: Host, program: str, use: FolderUse | None) -> None:
     """Change or delete a folder. A disk that this fills refuses blobs, but still commits rows."""
     space = host.disk.programs
@@ -155,6 +164,9 @@ class _Process:
             return
         if failure := self._folder.check(self._folder.use):
             self._exit(*failure)
+            return
+        lend_gpus(self._host, order, self._exit)
+        if not self._is_alive:
             return
         self._simulator.post(self._host, ResidentStarted(order.run, self._folder.account))
         match order.shard.command:
@@ -200,4 +212,6 @@ class _Process:
     def _exit(self, message: str, code: str = "") -> None:
         if self._is_alive:
             del self._table[self._order.run]
+            if self._host.gpus:
+                self._host.gpus.take_back(self._order.run)
             self._simulator.post(self._host, ResidentEnded(self._order.run, message, code))

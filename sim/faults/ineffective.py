@@ -27,6 +27,7 @@ from sim.scenario.actions import (
     Partition,
     Reboot,
     Relieve,
+    RepairGpus,
     Restart,
     Restore,
     Resume,
@@ -51,6 +52,7 @@ _REMEDIES: dict[type, str] = {
     Resume: "`pause`, `slow` or `share-cpu`",
     ClearDisk: "`fill-disk`",
     Relieve: "`starve`",
+    RepairGpus: "`fail-gpu`",
     Behave: "`swallow` or `falsify`",
     Undrain: "`drain`",
 }

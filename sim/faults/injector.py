@@ -35,6 +35,7 @@ from sim.scenario.actions import (
     Cut,
     Disturb,
     FailCommit,
+    FailGpu,
     Falsify,
     FillDisk,
     FlipBit,
@@ -43,6 +44,7 @@ from sim.scenario.actions import (
     Pause,
     Reboot,
     Relieve,
+    RepairGpus,
     RestoreBackup,
     Resume,
     Rollback,
@@ -57,7 +59,7 @@ from sim.scenario.node_selection import as_names
 
 
 class FaultInjector:
-    """Injects link, clock, disk, kernel and Byzantine faults into one simulator."""
+    """Injects link, clock, disk, kernel, GPU and Byzantine faults into one simulator."""
 
     def __init__(
         self,
@@ -94,6 +96,8 @@ class FaultInjector:
             ClearDisk: lambda action: self._each(action, _clear_disk),
             Starve: lambda action: self._each(action, lambda host: self._starve(host, action)),
             Relieve: lambda action: self._each(action, lambda host: host.kernel.lacking.clear()),
+            FailGpu: lambda action: self._each(action, lambda host: _fail_gpu(host, action)),
+            RepairGpus: lambda action: self._each(action, _repair_gpus),
             Backup: lambda action: self._each(action, self._back_up),
             RestoreBackup: lambda action: self._each(action, self._restore_backup),
             Rollback: lambda action: self._each(action, self._roll_back),
@@ -105,11 +109,14 @@ class FaultInjector:
         """The handler of each action type that the injector can perform."""
 
     def lack_of_target(self, action: Action) -> str:
-        """Say why a `flip-bit` or a `tell` has nothing to act on, or else return ""."""
-        if not isinstance(action, FlipBit | Tell):
+        """Say why a `flip-bit`, `fail-gpu` or `tell` has nothing to act on, or else return ""."""
+        if not isinstance(action, FlipBit | FailGpu | Tell):
             return ""
         # Unlike `_hosts`, this wakes no dormant satellite.
         hosts = [self._simulator.hosts[name] for name in as_names(action.nodes)]
+        if isinstance(action, FailGpu):
+            has_gpu = any(action.gpu < len(host.config.work.gpus) for host in hosts)
+            return "" if has_gpu else f"its nodes have no GPU {action.gpu}, counted from 0"
         if any(host.is_dormant for host in hosts):
             return ""
         if isinstance(action, FlipBit):
@@ -314,6 +321,7 @@ class FaultInjector:
             host.disk.failing = False
             _clear_disk(host)
             host.kernel.lacking.clear()
+            _repair_gpus(host)
             _behave(host)
             self._resume(host)
             if host.clock is not None:
@@ -332,6 +340,16 @@ def _clear_disk(host: Host) -> None:
     if host.disk.sickness:
         host.disk.sickness.is_on_reserve = False
         host.disk.sickness.remove("full", "locked", "hangs")
+
+
+def _fail_gpu(host: Host, action: FailGpu) -> None:
+    if host.gpus and action.gpu < len(host.gpus.sizes_mb):
+        host.gpus.fail(action.gpu, action.how)
+
+
+def _repair_gpus(host: Host) -> None:
+    if host.gpus:
+        host.gpus.repair()
 
 
 def _swallow(host: Host) -> None:

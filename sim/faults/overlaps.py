@@ -19,6 +19,7 @@ from sim.scenario.actions import (
     CrashAction,
     Cut,
     Drain,
+    FailGpu,
     FillDisk,
     Heal,
     Kill,
@@ -263,8 +264,9 @@ def _is_weakened(kind: type, before: list[_Begun], rest: list[_Begun]) -> bool:
 
 def _variants(faults: list[_Begun]) -> set[str]:
     """Return the ways in which these faults fill a disk, and the resources that they take away."""
+    gpus = {f"{fault.gpu} {fault.how}" for fault, _ in faults if isinstance(fault, FailGpu)}
     disks = {fault.how for fault, _ in faults if isinstance(fault, FillDisk)}
-    return {*disks, *(fault.of for fault, _ in faults if isinstance(fault, Starve))}
+    return {*gpus, *disks, *(fault.of for fault, _ in faults if isinstance(fault, Starve))}
 
 
 def _is_total(faults: Iterable[_Begun]) -> bool:

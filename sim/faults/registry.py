@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, TypeAlias, get_args
 
+from sim.engine.modelled_gpus import GpuFault
 from sim.engine.sick_disk import Sickness
 from sim.engine.starvation import Resource
 from sim.scenario.actions import (
@@ -21,6 +22,7 @@ from sim.scenario.actions import (
     Cut,
     Disturb,
     FailCommit,
+    FailGpu,
     Falsify,
     FillDisk,
     FlipBit,
@@ -56,6 +58,8 @@ class FaultScope:
     """The names of the ground stations, which have no slots."""
     onset_s: float = math.inf
     """Time after `begin_s` within which a disk falls sick, or a shortage begins."""
+    gpus: int = 1
+    """Number of GPUs that each node has."""
 
 
 FaultGenerator: TypeAlias = Callable[[Random, FaultScope], list[Action]]
@@ -241,6 +245,18 @@ def _shortage(resource: Resource) -> FaultGenerator:
     return draw
 
 
+def _sick_gpu(how: GpuFault) -> FaultGenerator:
+    def draw(rng: Random, scope: FaultScope) -> list[Action]:
+        begin_s, finish_s = _stall(rng, scope)
+        # The shortest fault ends before any check, and the longest lasts until the recovery.
+        lasting = rng.choice(("0.1s", format_seconds(max(finish_s - begin_s, 0.1)), ""))
+        at = format_seconds(begin_s)
+        gpu = rng.randrange(scope.gpus)
+        return [FailGpu(nodes=_some(rng, scope), gpu=gpu, how=how, at=at, lasting=lasting)]
+
+    return draw
+
+
 def _rollback(rng: Random, scope: FaultScope) -> list[Action]:
     node = _one(rng, scope)
     copied, restored = sorted(rng.uniform(scope.begin_s, scope.finish_s) for _ in range(2))
@@ -339,6 +355,12 @@ SHORTAGE_FAULTS: dict[str, Fault] = {
 
 SHORTAGES_SHARE = 1 / 4
 """Probability that a seed adds some of `SHORTAGE_FAULTS` to its other faults."""
+
+GPU_FAULTS: dict[str, Fault] = {
+    fault.name: fault
+    for fault in (Fault("GPU errors", _sick_gpu("errors")), Fault("lost GPU", _sick_gpu("lost")))
+}
+"""The faults that only the seeds with GPUs have, by name."""
 
 NAMED_FAULTS = FAULTS | SICK_DISK_FAULTS | SHORTAGE_FAULTS
 """The faults that `sample_faults` can draw, by name."""

@@ -37,6 +37,7 @@ These kinds of seeds are special:
   running.
 - 6,000,000 to 6,999,999: a service with guardians, under partitions and lost disks.
 - 7,000,000 to 7,999,999: a node that is away while its job ends, often until after the deadline.
+- 8,000,000 to 8,999,999: a cluster with GPUs, which work takes whole or in parts, and which fail.
 """
 
 import itertools
@@ -65,6 +66,7 @@ from sim.fuzz.budgets import BUDGETS_FIRST_SEED, with_budgets, with_smallest_bud
 from sim.fuzz.chains import CHAIN_SEEDS, ChainScenario
 from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED, with_backfill, with_cluster
 from sim.fuzz.fleet_services import with_fleet_service
+from sim.fuzz.gpus import GPU_SEEDS, with_gpus_and_faults
 from sim.fuzz.large_jobs import LARGE_JOBS_FIRST_SEED, large_jobs
 from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LastingFaults
 from sim.fuzz.ledger_programs import with_programs
@@ -158,10 +160,14 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         scenario = with_budgets(random_stream(seed, "budgets"), scenario)
     else:
         scenario = with_smallest_budget(scenario)
-    if seed % CLUSTER_FIRST_SEED >= RESIDENTS_FIRST_SEED and seed < CHAIN_SEEDS.start:
+    may_have_residents = seed < CHAIN_SEEDS.start or seed in GPU_SEEDS
+    if seed % CLUSTER_FIRST_SEED >= RESIDENTS_FIRST_SEED and may_have_residents:
         scenario = with_residents(random_stream(seed, "residents"), scenario)
         scenario = with_fleet_changes(random_stream(seed, "fleet changes"), scenario)
     scenario = with_shared_work(random_stream(seed, "shared work"), scenario)
+    if seed in GPU_SEEDS:
+        scenario = with_gpus_and_faults(random_stream(seed, "gpus"), scenario, drawn.faults)
+        scenario = with_recovery_time(scenario)
     return GeneratedScenario(seed, scenario, drawn.shape, drawn.faults)
 
 
@@ -182,6 +188,8 @@ def _generate_without_removal(seed: int) -> GeneratedScenario:
         chain = ChainScenario(random_stream(seed, "chains"))
         draw = chain.reruns if seed % 2 else chain.one_job
         return GeneratedScenario(seed, draw(f"swarm-{seed}"), "chain", chain.faults)
+    if seed in GPU_SEEDS:
+        return _generate_mesh_scenario(seed)
     if seed >= UNATTENDED_FIRST_SEED:
         return _generate_unattended_scenario(seed)
     rng = random_stream(seed, "passes")

@@ -16,6 +16,7 @@ from itertools import pairwise
 from math import ceil
 from pathlib import Path
 
+from meshd.scheduler.jobs.holder.gpu_lender import PROBE_BACKOFF
 from msgspec import UNSET
 from msgspec.structs import replace
 
@@ -27,6 +28,7 @@ from meshd.scheduler.placement.reputation import PENALTY_BACKOFF, WRONG_MAX
 from protocols.types import SECOND
 from sim.scenario.actions import (
     Destroy,
+    FailGpu,
     Falsify,
     Remove,
     RestoreBackup,
@@ -70,7 +72,7 @@ def recovery_s(scenario: Scenario) -> int:
     """
     depth = max(map(_depth, scenario.jobs), default=1)
     gaps_s = EXCHANGES * depth * _longest_gap_s(scenario)
-    waits_s = _loss_s(scenario) + _penalty_s(scenario) + _tombstone_s(scenario)
+    waits_s = _loss_s(scenario) + _penalty_s(scenario) + _tombstone_s(scenario) + _probe_s(scenario)
     return ceil(RECOVERY_S + waits_s + _work_s(scenario) + gaps_s)
 
 
@@ -112,6 +114,11 @@ def _penalty_s(scenario: Scenario) -> float:
     if not verified or not {Falsify, Standing} <= set(map(type, scenario.timeline)):
         return 0
     return PENALTY_BACKOFF.delay_ns(min(verified, WRONG_MAX) - 1) / SECOND
+
+
+def _probe_s(scenario: Scenario) -> float:
+    """Return the time for which a healed GPU may wait for its next probe."""
+    return PROBE_BACKOFF.delay_max_ns / SECOND if FailGpu in map(type, scenario.timeline) else 0
 
 
 def _tombstone_s(scenario: Scenario) -> float:

@@ -11,6 +11,9 @@ These invariants of scheduling hold in every run:
 - A ready shard starts before one of lower priority. Exception: It has no room yet, and the other
   does not delay it (backfilling). Power or a slot that is reserved for a pipeline may hold it back.
 - A preempted or displaced shard loses no retry.
+- Work gets the GPUs that it needs. No GPU is lent twice, beyond its memory, to two operators at
+  once or while it is withdrawn.
+- No result of a sick GPU counts, and its shard loses no retry. After recovery, the GPU comes back.
 - After recovery, each published output appears once, beside any second copy. Exception: A node is
   still asking whether to withdraw its file, or has lost its disk. The job has lost a sink.
 

@@ -95,11 +95,11 @@ class EnergyConservation(Invariant):
         if isinstance(step.event, ShardFinished):
             battery.runs.pop(step.event.run, None)
         elif isinstance(step.event, ReplicaLoadChanged):
-            battery.replica_w = craft.work_w * min(1.0, step.event.slots / host.config.work.slots)
+            share = min(1.0, step.event.slots / host.config.work.slots)
+            battery.replica_w = (craft.work_w - craft.gpu_w) * share
         for effect in step.effects:
             if isinstance(effect, RunShard) and not effect.beside:
-                slot_w = craft.work_w / host.config.work.slots
-                battery.runs[effect.run] = slot_w * (effect.cores or 1) * effect.speed
+                battery.runs[effect.run] = _power_w(host, craft, effect)
                 self.reached["a hot node was throttled"] += effect.speed < 1
                 self.reached["a shard ran in the dark"] += not supply.light().share(step.local_time)
             elif isinstance(effect, StopShard):
@@ -160,6 +160,14 @@ class EnergyConservation(Invariant):
         if host.index in self._batteries:
             self._batteries[host.index].runs.clear()
             self._batteries[host.index].replica_w = 0.0
+
+
+def _power_w(host: Host, craft: Spacecraft, shard: RunShard) -> float:
+    """Return the power that a run draws in its slots and on the GPUs that it was granted."""
+    power_w = (craft.work_w - craft.gpu_w) / host.config.work.slots * (shard.cores or 1)
+    if shard.gpus and host.gpus:
+        power_w += host.gpus.each_w * host.gpus.count_of(shard.gpus)
+    return power_w * shard.speed
 
 
 def _drain(battery: BatteryModel, craft: Spacecraft, now: Instant) -> None:

@@ -10,6 +10,7 @@ from meshd.network.forwarding.standing_links import ADDRESSES_MAX
 from meshd.node.node import Node
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, RunState, expected_run_ns
 from meshd.scheduler.jobs.states import Phase
+from protocols.gpus import GpuDemand
 from protocols.jobspec import PlacementSpec
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 from sim.engine.host import Host
@@ -130,6 +131,10 @@ def _has_long_queue(victim: Node, thief: Node) -> bool:
     return wait_ns >= LONG_QUEUE_NS + SLOWER_RUN_WEIGHT * runs_ns[-1] * (slowdown - 1)
 
 
+def _has_idle_gpus(node: Node, demand: GpuDemand) -> bool:
+    return not demand.gpus or node.scheduler.runner.schedule.gpus.idle().can_serve(demand)
+
+
 def _may_move(
     shard: HeldShard, coordinator: Node | None, victim: Node, thief: Node, now: Instant
 ) -> bool:
@@ -150,6 +155,7 @@ def _may_move(
         and task.begins_at is None
         and offer.limits.slots <= thief.config.work.slots
         and (offer.limits.reserved_mb or 0) <= (thief.config.work.memory_mb or inf)
+        and _has_idle_gpus(thief, offer.limits.gpu_demand)
         and offer.kind in thief.config.work.kinds
         and job.shards[offer.shard].phase is Phase.HELD
         and me not in job.watches[offer.shard].declined

@@ -377,6 +377,8 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         {
             "energy_wh": "energy used by all runs of shards, including failed and unfinished ones",
             "battery_wh": "the part of that energy that batteries supplied",
+            "gpu_energy_wh": "the part of `energy_wh` that GPUs used, if node.craft has gpu_w",
+            "gpu_share": "share of the time of all GPUs for which they were lent, 0 to 1",
             "charge_share_mean": "state of charge of the running nodes, mean over time, 0 to 1",
             "charge_share_least": "lowest state of charge of any running node at any time, 0 to 1",
             "battery_cycles_mean": "battery wear in equivalent full cycles, mean of the nodes",

@@ -255,6 +255,9 @@ class ShardRun(msgspec.Struct, frozen=True, array_like=True):
     slots: int = 1
     node_slots: int = 0
     """Number of the slots that the node has, or 0 if the run has not recorded it."""
+    gpus: float = 0.0
+    """Number of GPUs that the run had. A part of one counts by its share of the memory."""
+    node_gpus: int = 0
 
 
 class WorkflowOutcome(msgspec.Struct, frozen=True):

@@ -10,7 +10,8 @@ from meshd.node.node import Node
 from meshd.scheduler.power.battery_use import BatteryUse
 from meshd.scheduler.power.solar_supply import PowerTotals, SolarSupply
 from meshd.scheduler.power.spacecraft import ZERO_CELSIUS_K
-from protocols.types import Instant, NodeId
+from protocols.types import SECOND, Duration, Instant, NodeId
+from sim.engine.modelled_gpus import HostGpus
 
 
 class PowerLog:
@@ -46,6 +47,17 @@ def _add_life(totals: dict[NodeId, PowerTotals], node: Node, now: Instant) -> No
             BatteryUse(*map(add, earlier.battery, life.battery)),
         )
     totals[node.config.node] = life
+
+
+def gpu_counters(hosts: Sequence[HostGpus], run_ns: Duration) -> dict[str, float]:
+    """Return the metrics of the GPUs of some hosts by name, or none if there are no GPUs."""
+    if not (hosts and run_ns):
+        return {}
+    offered_s = sum(len(each.sizes_mb) for each in hosts) * run_ns / SECOND
+    counters = {"gpu_share": sum(each.totals.lent_s for each in hosts) / offered_s}
+    if any(each.each_w for each in hosts):
+        counters["gpu_energy_wh"] = sum(each.totals.energy_j for each in hosts) / 3_600
+    return counters
 
 
 def power_counters(totals: Sequence[PowerTotals]) -> dict[str, float]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from meshd.base.names import some_names
+from meshd.core.gpus import GPU_SHORTAGE
 from protocols.types import SECOND
 from sim.outcomes.deadlines import Verdicts
 from sim.outcomes.flows import BEHIND_COUNTER, behind_warning, lateness_text
@@ -190,6 +191,7 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
         ("beyond prediction", _spread(result, "excess_us", "us")),
         *_congestion_rows(result, outcome),
         *_job_rows(result, outcome),
+        *_gpu_rows(outcome),
         *workflow_rows(outcome),
     ]
     if outcome.results or any(what == "standing" for _, what, _ in result.timeline):
@@ -205,6 +207,19 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     rows += _timeline_rows(result)
     hashed = "trace" if result.mode in WHOLE_MODES else "fates"
     return [*rows, (hashed, result.trace_hash)] if result.trace_hash else rows
+
+
+def _gpu_rows(outcome: Outcome) -> list[tuple[str, str]]:
+    """Format the row of the GPUs' use and energy, if the run had GPUs."""
+    counters = outcome.counters
+    if "gpu_share" not in counters:
+        return []
+    text = f"lent for {counters['gpu_share']:.1%} of their time"
+    if "gpu_energy_wh" in counters:
+        text += f", {_three_digits(counters['gpu_energy_wh'])} Wh"
+    if lost := sum(run.code == GPU_SHORTAGE for run in outcome.runs):
+        text += f"; runs lost to sick GPUs: {lost:,}"
+    return [("GPUs", text)]
 
 
 def _congestion_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:

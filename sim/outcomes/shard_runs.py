@@ -28,6 +28,9 @@ class ShardRunLog:
         job, number, _ = shard.run.rsplit("/", 2)
         run = ShardRun(host.name, job, int(number), now, now, now)
         run = replace(run, node_slots=host.config.work.slots)
+        if host.gpus:
+            gpus = host.gpus.count_of(shard.gpus) if shard.gpus else 0.0
+            run = replace(run, gpus=gpus, node_gpus=len(host.gpus.sizes_mb))
         runner = host.running.scheduler.runner
         for lease, task in runner.schedule.view()[0].items():
             if (held := runner.held.get(lease)) and held.run == shard.run:

@@ -23,6 +23,7 @@ _ENDED_BY = {
     "disturb": ("calm",),
     "fill-disk": ("clear-disk",),
     "starve": ("relieve",),
+    "fail-gpu": ("repair-gpus",),
 }
 """The actions that end each lasting fault. A timeline does not show which `skew` ends another."""
 

@@ -15,9 +15,11 @@ from sim.scenario.actions import (
     Destroy,
     Disturb,
     FailCommit,
+    FailGpu,
     Falsify,
     FillDisk,
     FlipBit,
+    GpuAction,
     Heal,
     Kill,
     Mend,
@@ -31,6 +33,7 @@ from sim.scenario.actions import (
     Recover,
     Relieve,
     Renew,
+    RepairGpus,
     ReplaceKey,
     ResidentAction,
     Restart,
@@ -53,6 +56,7 @@ from sim.scenario.actions import (
     Wipe,
 )
 from sim.scenario.errors import ScenarioError
+from sim.scenario.hardware import has_gpus
 from sim.scenario.schema import Scenario
 
 _HEAP = "; use the heap driver"
@@ -67,6 +71,9 @@ _LIE = f"its daemons are honest: only modelled nodes can misbehave{_HEAP}"
 _REQUEST = f"its daemons take this request only through their control sockets{_HEAP}"
 """The reason why drivers that run real daemons do not support the requests of operators."""
 
+_GPUS = f"its daemons have no modelled GPUs{_HEAP}"
+"""The reason why drivers that run real daemons do not support GPUs."""
+
 _HEAP_ONLY: dict[type[Action], str] = {
     ShareCpu: f"its daemons run at the speed of this computer{_HEAP}",
     Slow: f"its daemons run at the speed of this computer{_HEAP}",
@@ -75,6 +82,7 @@ _HEAP_ONLY: dict[type[Action], str] = {
     ClearDisk: _DISK,
     FlipBit: _DISK,
     **dict.fromkeys((Starve, Relieve), f"its daemons use the kernel of this computer{_HEAP}"),
+    **dict.fromkeys((FailGpu, RepairGpus), _GPUS),
     Reboot: f"its daemons cannot start with a wrong clock{_HEAP}",
     Backup: _DISK,
     Rollback: _DISK,
@@ -137,7 +145,8 @@ def unsupported_reason(action: Action, driver: str) -> str:
                     return f"{field}: a TCP stream supports only loss, burst, delay and rate{_HEAP}"
             return ""
         case _:
-            return _HEAP_ONLY.get(type(action), "")
+            has_demand = isinstance(action, GpuAction) and (action.gpus or action.gpu_memory_mb)
+            return _GPUS if has_demand else _HEAP_ONLY.get(type(action), "")
 
 
 def check_supported(scenario: Scenario, driver: str) -> None:
@@ -151,6 +160,9 @@ def check_supported(scenario: Scenario, driver: str) -> None:
         message = f"the links of the {driver} driver always follow the prediction"
         advice = "remove [truth]" if driver == "emulator" else "use the heap or the full driver"
         raise ScenarioError(f"{message}: {advice}", "truth")
+    if has_gpus(scenario) and driver in ("full", "real"):
+        key = "node.gpus" if scenario.node.gpus else "hardware"
+        raise ScenarioError(f"the {driver} driver cannot give nodes `gpus`: {_GPUS}", key)
     for key in ("jobs", "timeline"):
         for index, action in enumerate(getattr(scenario, key)):
             if reason := unsupported_reason(action, driver):

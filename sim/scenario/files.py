@@ -41,6 +41,7 @@ from sim.scenario.actions import (
     Disturb,
     FaultAction,
     FlipBit,
+    GpuAction,
     KeyAction,
     PublishSky,
     Readmit,
@@ -286,7 +287,7 @@ def _check_instant(scenario: Scenario, text: str, where: str) -> None:
 def _check_hardware(scenario: Scenario) -> None:
     for index, table in enumerate(scenario.hardware or ()):
         if table == Hardware(table.nodes):
-            message = "give slots, memory_mb or speed, or labels, or a limit such as blobs_max_mb"
+            message = "give slots, memory_mb or speed, or labels, gpus or a limit like blobs_max_mb"
             raise ScenarioError(message, f"hardware[{index}]")
 
 
@@ -451,6 +452,13 @@ def _check_own_keys(action: Action, prefix: str) -> None:
     """Check the keys that only one kind of action has. `prefix` begins each key path."""
     if isinstance(action, Disturb | Calm):
         _check_impairment(action, prefix)
+    if (
+        isinstance(action, GpuAction)
+        and action.gpu_memory_mb
+        and action.gpus not in (msgspec.UNSET, 1)
+    ):
+        message = "`gpu_memory_mb` is a part of one GPU: remove it, or remove `gpus`"
+        raise ScenarioError(message, f"{prefix}gpus")
     if isinstance(action, Renew | Readmit):
         _check_lifetime(action.lifetime, f"{prefix}lifetime")
     if isinstance(action, Revoke) and action.stale_after:
@@ -472,7 +480,7 @@ _NO_SHARDS = "missing required field `shards`: give a number >= 1, `workflow` or
 
 _DETERMINED_KEYS = {
     "workflow": "shards published stages gather estimate_s model_bytes input_bytes output_bytes"
-    " varying memory_mb outputs_of changed_stages",
+    " varying memory_mb gpus gpu_memory_mb outputs_of changed_stages",
     "outputs_of": "shards partial input_bytes",
     "published": "shards input_bytes",
 }

@@ -1,4 +1,4 @@
-"""The slots, memory, speed and storage of each node, from `[node]` and `[[hardware]]`."""
+"""The slots, memory, GPUs, speed and storage of each node, from `[node]` and `[[hardware]]`."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -17,6 +17,9 @@ from protocols.transfer_budget import PlannedLink, derive_memory_mb
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import NodeRules, Scenario
 from sim.scenario.topology import Topology
+
+GPU_MEMORY_MB = 81_920
+"""Default memory of a simulated GPU, in mebibytes, which is that of NVIDIA's H100."""
 
 
 class Storage(NamedTuple):
@@ -58,6 +61,8 @@ class Computer(NamedTuple):
     """The data rate for which a derived budget is sized at most, or None for any."""
     announces_condition: bool = False
     """Whether the node announces its charge, temperature and backlog, for placement rules."""
+    gpus: int = 0
+    gpu_memory_mb: int = GPU_MEMORY_MB
 
     def budget_mb(self, links: Iterable[PlannedLink]) -> int:
         """Return the memory budget for data in flight of a node with these planned links."""
@@ -77,6 +82,7 @@ class Computer(NamedTuple):
             is_memory_configured=is_sized,
             speed=min(max(self.speed, DECLARED_SPEED_MIN), DECLARED_SPEED_MAX),
             announces_condition=self.announces_condition,
+            gpus=(self.gpu_memory_mb,) * self.gpus,
         )
 
 
@@ -92,7 +98,14 @@ def default_computer(node: NodeRules, kind: Kind) -> Computer:
         transfer_memory_mb=node.transfer_memory_mb or None,
         throughput_bps=node.throughput_bps or None,
         announces_condition=is_function_name(node.placement) if announces is UNSET else announces,
+        gpus=(node.gpus or 0) if kind == "satellite" else 0,
+        gpu_memory_mb=node.gpu_memory_mb or GPU_MEMORY_MB,
     )
+
+
+def has_gpus(scenario: Scenario) -> bool:
+    """Return whether `[node]` or a `[[hardware]]` table gives any node a GPU."""
+    return bool(scenario.node.gpus) or any(table.gpus for table in scenario.hardware or ())
 
 
 def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
@@ -115,5 +128,7 @@ def computers_of(scenario: Scenario, topology: Topology) -> dict[str, Computer]:
                 table.transfer_memory_mb or before.transfer_memory_mb,
                 table.throughput_bps or before.throughput_bps,
                 before.announces_condition,
+                before.gpus if table.gpus is UNSET else table.gpus,
+                table.gpu_memory_mb or before.gpu_memory_mb,
             )
     return computers

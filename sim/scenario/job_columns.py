@@ -35,11 +35,11 @@ _IN_MIB = Units(
 _QUANTITIES = (
     dict.fromkeys(("at", "estimate_s", "deadline_s", "checkpoint_s"), (IN_S, "s"))
     | dict.fromkeys(("model_bytes", "input_bytes", "output_bytes"), (_IN_BYTES, "bytes"))
-    | {"memory_mb": (_IN_MIB, "mb")}
+    | dict.fromkeys(("memory_mb", "gpu_memory_mb"), (_IN_MIB, "mb"))
 )
 """The units of each key that has any, and its default unit."""
 
-_COUNTS = ("shards", "stages", "cores", "priority", "guardians")
+_COUNTS = ("shards", "stages", "cores", "gpus", "priority", "guardians")
 """The keys whose values are whole numbers."""
 
 _FLAGS = ("gather", "sunlit", "speculate")

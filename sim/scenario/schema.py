@@ -8,6 +8,8 @@ from msgspec import UNSET, Meta, UnsetType
 from meshd.base.mesh_tables import (
     DEFAULT_EPOCH,
     Cable,
+    GpuCount,
+    GpuMemory,
     Hardware,
     LinkRate,
     Mebibytes,
@@ -214,6 +216,10 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     It only sizes the default of `transfer_memory_mb`, and limits no link.
     """
+    gpus: GpuCount | UnsetType = UNSET
+    """Number of GPUs that a satellite has (heap driver only). By default it has none."""
+    gpu_memory_mb: GpuMemory | UnsetType = UNSET
+    """Memory of each GPU, in mebibytes. Default: 81,920."""
 
     @property
     def certificate_lifetime_ns(self) -> Duration:
@@ -528,7 +534,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     real ones.
     """
     hardware: tuple[Hardware, ...] | UnsetType = UNSET
-    """The slots, memory, speed and storage of the nodes that differ from the others."""
+    """The slots, memory, GPUs, speed and storage of the nodes that differ from the others."""
     laser_failures: LaserFailures | UnsetType = UNSET
     """Random failures of the links between satellites, by their share or by their mean times."""
 

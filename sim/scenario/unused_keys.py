@@ -18,6 +18,7 @@ from meshd.orbits.contacts.unused_settings import SettingUse
 from meshd.orbits.sky import Sky
 from sim.scenario.actions import Disturb, MapCalls, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
+from sim.scenario.hardware import has_gpus
 from sim.scenario.input_files import unused_inline_files
 from sim.scenario.modes import mode_of
 from sim.scenario.regions import with_outlines
@@ -87,7 +88,7 @@ RULES = (
         "invariants link.lost_frames node.slots node.ground_slots node.speed node.craft node.commit"
         " node.crypto node.beats node.blobs node.roster node.operators node.upsets_per_h node.whole"
         " node.placement node.memory_mb hardware node.start_charge node.start_temperature_k"
-        " node.announce_condition"
+        " node.announce_condition node.gpus node.gpu_memory_mb"
         f" node.transfer_memory_mb node.throughput_bps {_storage_keys('node')}",
         lambda use: use.driver == "emulator",
         "the emulator runs no daemons",
@@ -162,6 +163,16 @@ RULES = (
             or not use.may_do(Submit, Serve, ServeModel, Standing, MapCalls)
         ),
         "the scenario runs no jobs, services or models",
+    ),
+    Rule(
+        "node.gpu_memory_mb hardware.gpu_memory_mb",
+        lambda use: not has_gpus(use.scenario),
+        "no node has `gpus`",
+    ),
+    Rule(
+        "node.gpus node.gpu_memory_mb hardware.gpus hardware.gpu_memory_mb",
+        lambda use: use.mode not in WHOLE_MODES,
+        "only the modes full and flows run work",
     ),
     Rule(
         "start-resident.fails_after update-resident.fails_after",

@@ -41,7 +41,7 @@ from sim.engine.modelled_shards import (
 )
 from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes, cid_of_compacted, modelled_bytes
-from sim.scenario.actions import Publish, Serve, Standing, Submit
+from sim.scenario.actions import GpuAction, Publish, Serve, Standing, Submit
 from sim.scenario.actions.base import PlacedAction
 from sim.scenario.actions.residents import ResidentVersionAction
 from sim.scenario.errors import ScenarioError
@@ -181,6 +181,7 @@ def _staged_job(submit: Submit, first: Sequence[ShardSpec], model: Cid) -> JobSp
     output_bytes = submit.output_bytes or 0
     sizes = submit.cores or 1, submit.memory_mb or 0
     limits = modelled_limits(submit.estimate_s, submit.checkpoint_s, *sizes)
+    limits = with_gpus(limits, submit)
     stage = StageSpec(
         "next",
         "onnx",
@@ -226,6 +227,12 @@ def _with_settings(
     return spec
 
 
+def with_gpus(limits: Limits, action: GpuAction) -> Limits:
+    """Return limits with the GPUs that an action asks for."""
+    gpus = UNSET if action.gpu_memory_mb else action.gpus or UNSET
+    return msgspec.structs.replace(limits, gpus=gpus, gpu_memory_mb=action.gpu_memory_mb)
+
+
 def placement_of(action: PlacedAction, id_of: Callable[[str], NodeId]) -> PlacementSpec:
     """Return the placement constraints of a job or a service.
 
@@ -264,11 +271,15 @@ def _as_real(spec: JobSpec) -> JobSpec:
     """Return the job for which a modelled one stands.
 
     A modelled shard is of kind onnx, but like WebAssembly it can save a state and needs no input.
-    The task of a workflow has no program at all.
+    The task of a workflow has no program at all. GPUs are left out, since WebAssembly has none.
     """
     program = {"kind": "wasm", "model": cid_of(b"")}
-    stages = tuple(msgspec.structs.replace(stage, **program) for stage in spec.stages)
-    return msgspec.structs.replace(spec, stages=stages, **program)
+
+    def real[T: (JobSpec, StageSpec)](work: T) -> T:
+        limits = msgspec.structs.replace(work.limits, gpus=UNSET, gpu_memory_mb=UNSET)
+        return msgspec.structs.replace(work, limits=limits, **program)
+
+    return msgspec.structs.replace(real(spec), stages=tuple(map(real, spec.stages)))
 
 
 def _refuse(faults: Iterable[KeyFault]) -> None:
@@ -292,13 +303,14 @@ def modelled_service_turn(
     variant = (update, bool(serve.answers)) if update or serve.answers else ()
     size = max(serve.program_bytes, PATTERN_BYTES) if variant else serve.program_bytes
     program = _file(seed, size, "service", serve.name, *variant)
+    limits = Limits(wall_s=serve.turn_timeout_s) if serve.turn_timeout_s else Limits()
     turn = JobSpec(
         serve.name,
         "onnx",
         (ShardSpec(command=task_command(serve.state_bytes, 0) if serve.state_bytes else ()),),
         model=cid_of_compacted(program),
         estimate_s=serve.estimate_s,
-        limits=Limits(wall_s=serve.turn_timeout_s) if serve.turn_timeout_s else Limits(),
+        limits=with_gpus(limits, serve),
     )
     return turn, program
 
@@ -329,7 +341,7 @@ def modelled_standing_run(
         (ShardSpec(command=filter_command(action.output_bytes, action.urgent_bytes)),),
         model=cid_of_compacted(program),
         estimate_s=action.estimate_s,
-        limits=modelled_limits(action.estimate_s),
+        limits=with_gpus(modelled_limits(action.estimate_s), action),
     )
     return run, program
 
@@ -345,7 +357,7 @@ def modelled_resident(
         "command",
         (ShardSpec(command=command),),
         files=(File("program", cid_of_compacted(program)),),
-        limits=Limits(scratch_mb=action.folder_mb),
+        limits=with_gpus(Limits(scratch_mb=action.folder_mb), action),
         resident=ResidentSpec(
             healthy_after_s=parse_duration(action.healthy_after) / SECOND,
             watchdog_s=parse_duration(action.watchdog) / SECOND,

@@ -82,6 +82,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "placement": lambda console: show_rows(console, placement.rows()),
     "job-times": job_times.show,
     "job-times-large": job_times.show_large_inputs,
+    "job-times-gpus": job_times.show_gpus,
     "speeds": learned_speeds.show,
     "wide": wide.show,
     "shard-events": wide.show_events,
@@ -153,11 +154,12 @@ SLOW = (
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
     *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput", "features"),
+    "job-times-gpus",
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 WRITTEN = (
-    *("job-times", "job-times-large", "goodput", "lasers", "executor", "jobs"),
+    *("job-times", "job-times-large", "job-times-gpus", "goodput", "lasers", "executor", "jobs"),
     *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs"),
 )
 """Subjects whose tables the manual keeps. Measure all of them again for each release."""

@@ -45,7 +45,7 @@ def _mean_job_s(workload: PlacementWorkload, seeds: Sequence[int], layout: Layou
 
 def show(
     console: Console,
-    workloads: Sequence[PlacementWorkload] = WORKLOADS,
+    workloads: Sequence[PlacementWorkload] = tuple(each for each in WORKLOADS if not each.gpu_load),
     seeds: Sequence[int] = SEEDS,
 ) -> None:
     """Print each workload's mean job time with flooded beacons and with those of a node."""

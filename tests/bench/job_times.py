@@ -12,7 +12,7 @@ from meshd.orbits.contacts.planned_links import links_in_sky
 from protocols.transfer_budget import DAEMON_THROUGHPUT_BPS, derive_memory_mb
 from sim.benchmarks.layout import layout_of
 from sim.benchmarks.scoreboard import FIRST_HELD_OUT_SEED, ORACLE, OURS, WHOLE_NODES, run_all
-from sim.benchmarks.workloads import WORKLOADS, PlacementWorkload
+from sim.benchmarks.workloads import GPUS, WORKLOADS, PlacementWorkload
 from sim.research.study import open_study
 
 CONSTELLATION = "D:1500:53:66/6/1"
@@ -26,6 +26,10 @@ HOT_SPOT = next(workload for workload in WORKLOADS if workload.name == "severe h
 
 def show(console: Console) -> None:
     console.print(_table("inputs of 1 kB", CONSTELLATION, WORKLOAD.with_inputs_of(1_000), SEEDS))
+
+
+def show_gpus(console: Console) -> None:
+    console.print(_table("GPUs at 80% load", CONSTELLATION, GPUS, SEEDS))
 
 
 def show_large_inputs(console: Console) -> None:
@@ -54,7 +58,8 @@ def _table(
     rows = {f"seed {runs[0].seed}": [run.tally.mean_s for run in runs] for runs in results}
     if len(rows) > 1:
         rows["mean"] = np.mean(list(rows.values()), axis=0).tolist()
-    table = Table(f"mean job time, {title}", "oracle", "whole nodes", "model of meshd")
+    models = () if workload.gpu_load else ("model of meshd",)
+    table = Table(f"mean job time, {title}", "oracle", "whole nodes", *models)
     for name, (oracle_s, *others) in rows.items():
         cells = (f"{each:.2f} s ({each / oracle_s - 1:+.1%})" for each in others)
         table.add_row(name, f"{oracle_s:.2f} s", *cells)

@@ -42,6 +42,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     **{word: [{"do": word, **BRIEFLY}, JOB] for word in ("fill-disk", "falsify", "rollback")},
     **{word: [{"do": word, **B}, JOB] for word in ("destroy", "revoke", "fail-commit")},
     "starve": [JOB, {"do": "starve", **BRIEFLY}],
+    "fail-gpu": [JOB | {"gpus": 1}, {"do": "fail-gpu", **BRIEFLY}],
     "share-cpu": [JOB, {"do": "share-cpu", **BRIEFLY}],
     "flip-bit": [JOB, {"do": "flip-bit", "nodes": "a", "blob": "program"}],
     "reboot": [JOB, {"do": "reboot", "by": "-40d", **BRIEFLY}],
@@ -56,7 +57,7 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
         for fault, word in (
             *(("kill", "restart"), ("drain", "undrain"), ("outage", "restore")),
             *(("pause", "resume"), ("fill-disk", "clear-disk"), ("swallow", "behave")),
-            ("starve", "relieve"),
+            *(("starve", "relieve"), ("fail-gpu", "repair-gpus")),
         )
     },
     "submit": [JOB],
@@ -103,6 +104,7 @@ NODE_RULES |= {
     word: {"operators": 2}
     for word in ("replace-key", "recertify", "retire-keys", "merge-operators")
 }
+NODE_RULES |= {word: {"gpus": 1} for word in ("fail-gpu", "repair-gpus")}
 APPLICATIONS = ("stream", "serve-model", "infer", "stop-model", "map")
 
 

@@ -42,7 +42,7 @@ ALWAYS_USED = {
     " checkpoint_s id guardians strict varying priority output_bytes on count rate_hz arrivals"
     " workflow published user cores memory_mb speculate publish publish_copies partial"
     " outputs_of takes reuse changed_inputs changed_stages region sunlit labels operator spread"
-    " table columns load",
+    " table columns load gpus gpu_memory_mb",
     **{
         f"{table}region{part}": "*"
         for table in ("", "jobs.", "timeline.")
@@ -53,7 +53,7 @@ ALWAYS_USED = {
     "retry": "job lost",
     "remove": "job outputs",
     "serve": "name turns every estimate_s state_bytes guardians answers turn_timeout_s"
-    " program_bytes on region sunlit labels operator spread",
+    " program_bytes on region sunlit labels operator spread gpus gpu_memory_mb",
     "ask-service": "name wait id count causes",
     "update-service": "name wait answers causes",
     "show-service": "name wait",
@@ -62,10 +62,11 @@ ALWAYS_USED = {
     "publish-sky": "files effective add complete force stations close bookings cancel_bookings"
     " release",
     "standing": "pattern on name estimate_s model_bytes output_bytes urgent_bytes remove_files"
-    " replace",
+    " replace gpus gpu_memory_mb",
     "start-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb"
-    " take_over",
-    "update-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb",
+    " take_over gpus gpu_memory_mb",
+    "update-resident": "name on canary behaviour healthy_after watchdog program_bytes folder_mb"
+    " gpus gpu_memory_mb",
     "revert-resident": "name version canary",
     "stop-resident": "name on",
     "fill-disk": "how",
@@ -75,10 +76,10 @@ ALWAYS_USED = {
     "readmit": "lifetime",
     "retire-keys": "force",
     "stream": "size_bytes writes rate_hz",
-    "serve-model": "name on operator replicas compute stages model_bytes",
+    "serve-model": "name on operator replicas compute stages model_bytes gpus gpu_memory_mb",
     "stop-model": "name",
     "infer": "model count rate_hz size_bytes tokens",
-    "map": "count rate_hz compute workers on retries idle stateful",
+    "map": "count rate_hz compute workers on retries idle stateful gpus gpu_memory_mb",
     "kill": "torn",
     "partition": "one_way",
     "outage": "warning",
@@ -91,6 +92,7 @@ ALWAYS_USED = {
     "slow": "lag",
     "share-cpu": "cost",
     "starve": "of",
+    "fail-gpu": "gpu how",
     "revoke": "stale_after",
     "skew": "by drift_ppm",
     "falsify": "together",
@@ -131,6 +133,7 @@ UNUSED: list[tuple[dict[str, Any], str, Any, str]] = [
     (CABLED, "invariants", False, "only the modes full and flows"),
     (CONTACTS | {"truth": {}}, "truth.interruption", "1s", "truth.interrupted is 0"),
     (CONTACTS | {"truth": {}}, "truth.nodes", "a", "no error that applies"),
+    (CABLED | JOB, "node.gpu_memory_mb", 1_000, "no node has `gpus`"),
     (CABLED, "node.speed", 2.0, "runs no jobs"),
 ]
 """A scenario, a key that it ignores, a value of that key, and a part of the reason."""

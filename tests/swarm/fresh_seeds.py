@@ -15,6 +15,7 @@ from sim.fuzz.absences import ABSENCE_SEEDS
 from sim.fuzz.campaign import CampaignResult
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
+from sim.fuzz.gpus import GPU_SEEDS
 from sim.fuzz.ledgers import LEDGER_SEEDS
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
@@ -43,14 +44,15 @@ _CLUSTER_RESTORES = CLUSTER_FIRST_SEED + RESTORES_FIRST_SEED
 KINDS = (
     Kind("plain", _range(0, RESTORES_FIRST_SEED), 1 / 12),
     Kind("restores", _range(RESTORES_FIRST_SEED, CLUSTER_FIRST_SEED), 1 / 12),
-    Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 1 / 3),
-    Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 1 / 3),
+    Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 3 / 10),
+    Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 3 / 10),
     Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 20),
     Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 30),
     Kind("lost disks", _range(LOST_DISK_SEEDS.start, LOST_DISK_SEEDS.stop), 1 / 60),
     Kind("silences", _range(SILENCE_SEEDS.start, SILENCE_SEEDS.stop), 1 / 60),
     Kind("ledgers", _range(LEDGER_SEEDS.start, LEDGER_SEEDS.stop), 1 / 30),
     Kind("absences", _range(ABSENCE_SEEDS.start, ABSENCE_SEEDS.stop), 1 / 60),
+    Kind("GPUs", _range(GPU_SEEDS.start, GPU_SEEDS.stop), 1 / 15),
 )
 
 

@@ -55,7 +55,7 @@ from sim.outcomes.outcome import (
     Outcome,
     PacketOutcome,
 )
-from sim.outcomes.power import power_counters
+from sim.outcomes.power import gpu_counters, power_counters
 from sim.outcomes.recorder import job_outcome
 from sim.outcomes.samples import SampleLog
 from sim.outcomes.traffic import TrafficSampler, link_totals
@@ -378,7 +378,9 @@ class NodeMesh:
 
     def _power_counters(self) -> dict[str, float]:
         running = (host.node for host in self.world.hosts_by_index if host.node)
-        return power_counters(self.world.power.totals(running, self.now))
+        gpus = [host.gpus for host in self.world.hosts_by_index if host.gpus]
+        totals = self.world.power.totals(running, self.now)
+        return power_counters(totals) | gpu_counters(gpus, self.now - self.start)
 
     def _each(self, nodes: NodeSelector, do: Callable[[str], None]) -> None:
         for name in as_names(nodes):

@@ -28,6 +28,7 @@ from sim.engine.host import Host
 from sim.invariants.executors import ExecutorLog
 from sim.scenario.actions import MapCalls
 from sim.scenario.node_selection import as_names
+from sim.scenario.workload import with_gpus
 
 DEMAND_S = 0.5
 """Interval at which the client reports its demand, and the invariants of workers are checked."""
@@ -95,7 +96,7 @@ class ModelledExecutor:
             (ShardSpec(),),
             deadline_s=WORKER_LIFE_S,
             estimate_s=WORKER_ESTIMATE_S,
-            limits=Limits(wall_s=WORKER_LIFE_S),
+            limits=with_gpus(Limits(wall_s=WORKER_LIFE_S), self._action),
             placement=PlacementSpec(nodes=nodes),
             guardians=1,
             retries=0,

@@ -10,6 +10,8 @@ from meshd.core import (
     Effect,
     ElementsReceived,
     Event,
+    GpusReleased,
+    GrantGpus,
     Note,
     RowsRead,
     SkyVersionsHeld,
@@ -46,6 +48,8 @@ class HostDriver(Driver):
             return
         if isinstance(event, BlobsHeld):
             self._host.model_blobs.update(event.cids)
+        elif isinstance(event, GpusReleased) and self._host.gpus:
+            self._host.gpus.take_back(event.claim)
         self._enqueue(event)
         if isinstance(event, BlobStored):  # A release spares the blobs of injected events.
             self._world.inject(self._host, event)
@@ -64,6 +68,8 @@ class HostDriver(Driver):
 
     def on_effect(self, effect: Effect) -> None:
         """Pass on something that the node reports. The simulator itself follows the sky."""
+        if isinstance(effect, GrantGpus) and effect.grant and self._host.gpus:
+            self._host.gpus.lend(effect.claim, effect.grant)
         if isinstance(effect, ElementsReceived):
             self._notify(effect)
         elif not isinstance(effect, SkyVersionsHeld):

@@ -250,12 +250,19 @@ class _PoolThread:
 
 
 def _for_worker(shard: RunShard) -> RunShard:
-    """Return a shard with its limit of real time, no throttling, and a fixed hash seed."""
+    """Return a shard with its limit of real time, no throttling, no GPU and a fixed hash seed."""
     limit_ns = min(shard.wall_ns, max(PATIENCE_NS, PATIENCE_FACTOR * shard.estimate_ns))
     options = shard.options
     if shard.kind == "command" and len(options.env) < _VARIABLES:
         options = msgspec.structs.replace(options, env={"PYTHONHASHSEED": "0"} | options.env)
-    return replace(shard, speed=1.0, wall_ns=limit_ns, checkpoint_ns=0, given_options=options)
+    return replace(
+        shard,
+        speed=1.0,
+        wall_ns=limit_ns,
+        checkpoint_ns=0,
+        given_options=options,
+        gpus=msgspec.UNSET,
+    )
 
 
 def _hung(asked: RunShard, actual: RunShard) -> ShardFinished:

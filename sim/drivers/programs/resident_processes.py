@@ -49,7 +49,13 @@ from sim.drivers.programs.sent_modules import RequiredLibraries
 from sim.drivers.programs.standard_library import changes_for
 from sim.drivers.programs.wait_hooks import WAIT_HOOKS
 from sim.engine.host import Host
-from sim.engine.modelled_residents import FolderWatch, ResidentEffect, harm_resident, set_folder_use
+from sim.engine.modelled_residents import (
+    FolderWatch,
+    ResidentEffect,
+    harm_resident,
+    lend_gpus,
+    set_folder_use,
+)
 from sim.engine.random_streams import random_stream
 from sim.scenario.errors import Unsupported
 
@@ -115,7 +121,7 @@ class _Process:
         self._has_ended = False
         self._watch = FolderWatch(shared.world, host, order)
         self._failure: tuple[str, str] | None = None
-        """The message and the code with which the folder's quota or the kernel has ended it."""
+        """The message and the code with which its quota, the kernel or a GPU has ended it."""
         self._files = RunFolder(shared.folder / f"{host.index}.run-{number}")
         self._folder = shared.program_data_of(host) / order.program
         program = NodeProgram(
@@ -164,6 +170,7 @@ class _Process:
         self._post(ResidentStarted(self._order.run, self._watch.account))
         self._shared.spawned.start(self._run, self._on_ended)
         self._shared.world.call_after(MEASURE_BACKOFF.delay_ns(0), self._measure, 1)
+        lend_gpus(self._host, self._order, self._end_for_gpu)
 
     def stop(self) -> None:
         self._shared.loop.wake()
@@ -175,6 +182,10 @@ class _Process:
         if self._is_current:
             self._failure = self._failure or harm_resident(self._host)
             self._kill("the kernel has killed it")
+
+    def _end_for_gpu(self, message: str, code: str) -> None:
+        self._failure = self._failure or (message, code)
+        self._shared.world.call_after(0, self._kill, message)
 
     def _prepare_files(self) -> None:
         self.cleanup.callback(shutil.rmtree, self._files.folder, ignore_errors=True)
@@ -223,6 +234,8 @@ class _Process:
         error = normalised(self._run.error, str(self._shared.folder))
         if self._is_current:
             self._is_over_quota()  # A limit takes precedence over the failure that it has caused.
+            if self._host.gpus:
+                self._host.gpus.take_back(self._order.run)
         message, code = self._failure or (error, "")
         self._post(ResidentEnded(self._order.run, message, code))
 

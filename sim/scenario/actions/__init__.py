@@ -24,6 +24,7 @@ from sim.scenario.actions.faults import (
     Destroy,
     Disturb,
     FailCommit,
+    FailGpu,
     Falsify,
     FillDisk,
     FlipBit,
@@ -36,6 +37,7 @@ from sim.scenario.actions.faults import (
     Reboot,
     Recover,
     Relieve,
+    RepairGpus,
     Restart,
     Restore,
     RestoreBackup,
@@ -71,6 +73,7 @@ from sim.scenario.actions.operations import (
 )
 from sim.scenario.actions.residents import ResidentAction as ResidentAction
 from sim.scenario.actions.residents import (
+    ResidentVersionAction,
     RevertResidentAction,
     StartResidentAction,
     StopResidentAction,
@@ -115,6 +118,7 @@ __all__ = [
     "Disturb",
     "Drain",
     "FailCommit",
+    "FailGpu",
     "Falsify",
     "FillDisk",
     "FlipBit",
@@ -141,6 +145,7 @@ __all__ = [
     "Relieve",
     "Remove",
     "Renew",
+    "RepairGpus",
     "ReplaceKey",
     "Restart",
     "Restore",
@@ -233,6 +238,8 @@ Action: TypeAlias = (
     | ClearDisk
     | Starve
     | Relieve
+    | FailGpu
+    | RepairGpus
     | FlipBit
     | Backup
     | RestoreBackup
@@ -260,6 +267,9 @@ DURATION_FIELDS = (
 ApplicationAction: TypeAlias = OpenStream | ServeModel | StopModel | Infer | MapCalls
 """The actions that use the daemon's streams or model serving, which run above the node."""
 
+GpuAction: TypeAlias = Submit | Serve | Standing | ServeModel | MapCalls | ResidentVersionAction
+"""The actions whose work can ask for GPUs."""
+
 TemporaryAction: TypeAlias = (
     Kill
     | Wipe
@@ -275,6 +285,7 @@ TemporaryAction: TypeAlias = (
     | Reboot
     | FillDisk
     | Starve
+    | FailGpu
     | RestoreBackup
     | Rollback
     | Swallow

@@ -5,7 +5,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import Label, Labels, NodeSelector
+from meshd.base.mesh_tables import GpuCount, GpuMemory, Label, Labels, NodeSelector
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     FILE_BYTES_MAX,
@@ -69,6 +69,10 @@ class PlacedAction(TimedAction, frozen=True, kw_only=True):
     """The operator whose nodes run it, such as `operator-0`, or `any`; by default its own."""
     spread: Literal["planes", "operators"] | UnsetType = UNSET
     """Whether shards are spread over orbital planes or over operators."""
+    gpus: GpuCount | UnsetType = UNSET
+    """Number of GPUs that each run has for itself. By default it has none."""
+    gpu_memory_mb: GpuMemory | UnsetType = UNSET
+    """The part of one GPU that each run has instead, in mebibytes."""
 
 
 class NodeAction(RegionalAction, frozen=True, kw_only=True):

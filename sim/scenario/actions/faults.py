@@ -6,6 +6,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from meshd.base.mesh_tables import LinkRate, Positive
+from protocols.gpus import GPUS_MAX
 from sim.scenario.actions.base import Fraction, NodeAction, TemporaryNodeAction, TimedAction
 
 
@@ -282,6 +283,25 @@ class Starve(TemporaryNodeAction, frozen=True, kw_only=True, tag="starve"):
 
 class Relieve(NodeAction, frozen=True, kw_only=True, tag="relieve"):
     """An action that ends the `starve` faults of the selected nodes."""
+
+
+class FailGpu(TemporaryNodeAction, frozen=True, kw_only=True, tag="fail-gpu"):
+    """A fault that makes one GPU of each selected node sick.
+
+    A node checks a GPU before and after each run, each second during it, and otherwise every 10 s.
+    """
+
+    gpu: Annotated[int, Meta(ge=0, lt=GPUS_MAX)] = 0
+    """The index of the GPU, from 0. A node without that GPU is not affected."""
+    how: Literal["errors", "lost"] = "errors"
+    """With memory `errors`, a program runs on and exits with 0. A `lost` GPU crashes it."""
+
+    def undo(self) -> RepairGpus:
+        return RepairGpus(nodes=self.nodes)
+
+
+class RepairGpus(NodeAction, frozen=True, kw_only=True, tag="repair-gpus"):
+    """An action that ends the `fail-gpu` faults of the selected nodes."""
 
 
 BlobKind: TypeAlias = Literal["any", "file", "program", "result"]

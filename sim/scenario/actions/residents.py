@@ -3,9 +3,9 @@
 from typing import Annotated, Literal, TypeAlias
 
 import msgspec
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import NodeSelector
+from meshd.base.mesh_tables import GpuCount, GpuMemory, NodeSelector
 from protocols.jobspec import SCRATCH_MB
 from sim.scenario.actions.base import BlobSize, TimedAction
 
@@ -36,6 +36,10 @@ class ResidentVersionAction(_ResidentAction, frozen=True, kw_only=True):
     """Size of the program's file, which differs in each version."""
     folder_mb: Annotated[int, Meta(ge=1, le=16_777_216)] = SCRATCH_MB
     """Limit of the program's folder in mebibytes. A disk has 1,024 free, so more can fill it."""
+    gpus: GpuCount | UnsetType = UNSET
+    """Number of GPUs that each copy has for itself. By default it has none."""
+    gpu_memory_mb: GpuMemory | UnsetType = UNSET
+    """The part of one GPU that each copy has instead, in mebibytes."""
 
 
 class StartResidentAction(ResidentVersionAction, frozen=True, kw_only=True, tag="start-resident"):

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import Label, MemorySize, NodeSelector, Positive
+from meshd.base.mesh_tables import GpuCount, GpuMemory, Label, MemorySize, NodeSelector, Positive
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     DEADLINE_S_MAX,
@@ -291,6 +291,10 @@ class Standing(RegionalAction, frozen=True, kw_only=True, tag="standing"):
     """Whether a node removes each file once its result is stored."""
     replace: bool | UnsetType = UNSET
     """Whether the running job of this name gets a new program, which has other outputs."""
+    gpus: GpuCount | UnsetType = UNSET
+    """Number of GPUs that each run has for itself. By default it has none."""
+    gpu_memory_mb: GpuMemory | UnsetType = UNSET
+    """The part of one GPU that each run has instead, in mebibytes."""
 
 
 class OpenStream(TimedAction, frozen=True, kw_only=True, tag="stream"):
@@ -346,6 +350,10 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     """Distance from each place of `over` within which a satellite serves it, as `--radius-km`."""
     operator: Label | UnsetType = UNSET
     """The operator whose nodes host it, such as `operator-0`, or `any`; by default its own."""
+    gpus: GpuCount | UnsetType = UNSET
+    """Number of GPUs that each replica has for itself. By default it has none."""
+    gpu_memory_mb: GpuMemory | UnsetType = UNSET
+    """The part of one GPU that each replica has instead, in mebibytes."""
 
 
 class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):
@@ -399,3 +407,7 @@ class MapCalls(RegionalAction, frozen=True, kw_only=True, tag="map"):
     """Time for which the executor stays open after its last call has ended."""
     stateful: bool = False
     """Whether the worker with index 0 holds state, and so keeps its slot while it is idle."""
+    gpus: GpuCount | UnsetType = UNSET
+    """Number of GPUs that each worker has for itself. By default it has none."""
+    gpu_memory_mb: GpuMemory | UnsetType = UNSET
+    """The part of one GPU that each worker has instead, in mebibytes."""

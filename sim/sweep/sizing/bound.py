@@ -1,8 +1,8 @@
 """An upper bound on the share of jobs that a fleet can complete on time, under any scheduler.
 
 This is the processor demand criterion of real-time scheduling: the jobs that arrive and are due
-within a window cannot use more slot-seconds than the fleet has in it. The bound ignores links and
-power, which can only make more jobs late.
+within a window cannot use more slot-seconds or GPU-seconds than the fleet has in it. The bound
+ignores links and power, which can only make more jobs late.
 """
 
 from collections.abc import Sequence
@@ -34,6 +34,8 @@ class JobDemand(NamedTuple):
     """The total run time of its shards."""
     span_s: float
     """The run time of its longest chain of shards."""
+    gpus: float = 0.0
+    """The GPUs of each shard. A part counts by its share of the largest GPU."""
 
 
 class Ceiling(NamedTuple):
@@ -54,23 +56,31 @@ def ceiling_of(scenario: Scenario, topology: Topology, steps: Sequence[Scheduled
     if not jobs or has_faults or has_wrong_clocks or topology.is_lazy:
         return Ceiling()
     computers = [each for each in computers_of(scenario, topology).values() if each.slots]
-    demands = (_demand(job, at - scenario.start) for at, job in jobs)
+    gpu_mb = max((each.gpu_memory_mb for each in computers), default=1)
+    demands = (_demand(job, at - scenario.start, gpu_mb) for at, job in jobs)
     due = [each for each in demands if each.due_s <= scenario.duration_ns / SECOND]
     fastest = max((each.speed for each in computers), default=np.inf)
     feasible = [d for d in due if d.span_s / fastest <= d.due_s - d.arrival_s + SLACK_S]
     too_long = len(due) - len(feasible)
-    crowded = misses_at_least(feasible, sum(each.slots * each.speed for each in computers))
-    cause = "too_long" if too_long > crowded else "slots"
+    on_gpus = [each._replace(work_s=each.work_s * each.gpus) for each in feasible if each.gpus]
+    misses = {
+        "slots": misses_at_least(feasible, sum(each.slots * each.speed for each in computers)),
+        "gpus": misses_at_least(on_gpus, sum(each.gpus * each.speed for each in computers)),
+    }
+    scarcest, crowded = max(misses.items(), key=lambda item: item[1])
+    cause = "too_long" if too_long > crowded else scarcest
     return Ceiling((len(jobs) - too_long - crowded) / len(jobs), cause)
 
 
-def _demand(job: Submit, after_ns: Instant) -> JobDemand:
+def _demand(job: Submit, after_ns: Instant, gpu_mb: int) -> JobDemand:
     """Return a job's demand. One whose shards come from elsewhere counts as needing nothing."""
     is_known = not (job.workflow or job.published or job.outputs_of or job.reuse)
     shard_s = job.estimate_s if is_known else 0.0
     arrival_s = after_ns / SECOND
     span_s = shard_s * (job.stages + job.gather)
-    return JobDemand(arrival_s, arrival_s + job.deadline_s, shard_s * job.shards_in_all, span_s)
+    gpus = job.gpu_memory_mb / gpu_mb if job.gpu_memory_mb else job.gpus or 0
+    work_s = shard_s * job.shards_in_all
+    return JobDemand(arrival_s, arrival_s + job.deadline_s, work_s, span_s, gpus)
 
 
 def misses_at_least(demands: Sequence[JobDemand], capacity: float) -> int:
@@ -80,11 +90,11 @@ def misses_at_least(demands: Sequence[JobDemand], capacity: float) -> int:
     misses add up, and dynamic programming finds the partition of time with the most.
 
     Args:
-        capacity: The sum of the speeds of all slots.
+        capacity: The sum of the speeds of all slots, or of all GPUs.
     """
     if not demands:
         return 0
-    arrival_s, due_s, work_s, _ = np.array(sorted(demands, key=lambda each: each.work_s)).T
+    arrival_s, due_s, work_s, *_ = np.array(sorted(demands, key=lambda each: each.work_s)).T
     instants = np.unique([arrival_s, due_s])
     cuts = instants[np.unique(np.linspace(0, len(instants) - 1, CUTS_MAX).round().astype(int))]
 

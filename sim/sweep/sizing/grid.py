@@ -96,7 +96,9 @@ def _expanded(key: str, items: Sequence[str], scenario: Scenario) -> Axis:
 
 
 def _scenario_axis(key: str, values: tuple[str, ...], scenario: Scenario) -> Axis:
-    """Translate numbers of satellites or stations into values of the key that determines them."""
+    """Translate numbers of satellites, stations or GPUs into the key that determines them."""
+    if key == "gpus":
+        return "node.gpus", values
     is_count = key == "satellites" or (key == "stations" and not values[0].startswith("["))
     if not is_count:
         return key, values

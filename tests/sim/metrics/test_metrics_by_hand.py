@@ -27,6 +27,9 @@ TOKEN_METRICS = {"tokens_per_s", *(f"first_token_ms_{rank}" for rank in RANKS)}
 DEADLINE_METRICS = {"on_time", "jobs_undecided", *(f"late.{cause}" for cause in LateCause)}
 """The metrics of deadlines. `test_deadlines.py` and `test_late_causes.py` check them."""
 
+GPU_METRICS = {"gpu_share", "gpu_energy_wh"}
+"""The metrics of GPUs. `test_simulated_gpus.py` works them out by hand."""
+
 CLIENT_METRICS = {metric for metric in METRICS if metric.startswith("client_")}
 """The metrics that need a client. `test_client_metrics.py` works them out by hand."""
 
@@ -314,6 +317,7 @@ def test_every_metric_has_a_value_worked_out_by_hand():
     checked = {metric for case in CASES.values() for metric in case.expected}
     checked |= {*FRAME_METRICS, "packets_looped"}  # in `test_frame_counts.py`
     checked |= DEADLINE_METRICS
+    checked |= GPU_METRICS
     assert checked | POWER_METRICS | WORKFLOW_METRICS | TOKEN_METRICS | CLIENT_METRICS == set(
         METRICS
     )
