@@ -31,8 +31,9 @@ from meshd.core.job_requests import WorkerSubmission
 from meshd.node.node import Node
 from meshd.scheduler.jobs.states import JobStatus, JobView, Phase
 from meshd.scheduler.placement.candidates import Candidate
-from meshd.scheduler.placement.constraints import PlacementConstraints, memory_of
+from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by, memory_of
 from meshd.scheduler.placement.eligibility import FailedNodes
+from meshd.scheduler.placement.gpu_needs import gpu_room
 from meshd.scheduler.placement.queue_room import QUEUE_MAX
 from meshd.scheduler.placement.request import PlacementRequest
 from meshd.scheduler.zones.scout import Scout
@@ -518,13 +519,16 @@ class ExecutorPool:
         for job in self._node.scheduler.catalogue.workers.values():
             if job.running and job.name not in own:
                 held[job.shards[0].holder].append(job.row.spec.limits)
-        free = [
-            (
-                each,
-                room_for(limits, each, memory_of(self._node.cluster, each.node), held[each.node]),
-            )
-            for each in able
-        ]
+        cluster = self._node.cluster
+        free = []
+        for each in able:
+            count = room_for(limits, each, memory_of(cluster, each.node), held[each.node])
+            if limits.gpu_demand.gpus:
+                taken = (other.gpu_demand for other in held[each.node])
+                count = min(
+                    count, gpu_room(limits.gpu_demand, advertised_by(cluster, each.node), taken)
+                )
+            free.append((each, count))
         most = min(WORKERS_MAX, max((count for _, count in free), default=0))
         return [each for turn in range(most) for each, count in free if count > turn]
 

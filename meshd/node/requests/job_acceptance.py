@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from meshd.base.names import some_names
 from meshd.core import JobRetried, JobSubmitted, ReportJob
 from meshd.node.requests.context import RequestContext
 from meshd.node.requests.job_admission import needs_one_accelerator
@@ -11,6 +12,8 @@ from meshd.scheduler.jobs.following import submitted_spec
 from meshd.scheduler.jobs.guardian.acceptance import Durability
 from meshd.scheduler.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
 from meshd.scheduler.jobs.states import JobStatus, JobView
+from meshd.scheduler.placement.constraints import key_refusal
+from meshd.scheduler.placement.job_keys import needed_features
 from protocols.errors import MeshError
 from protocols.faults import keyed
 from protocols.jobspec import JobSpec
@@ -63,10 +66,27 @@ def _refusal(context: RequestContext, job: JobId, shown: str, code: str) -> str:
         return f"the job was refused: {code}"
     view = context.node.scheduler.catalogue.find(job)
     among = " among the nodes of its operator" if view and view.row.spec.placement.operator else ""
+    upgrade = (
+        "".join(f"; {each}" for each in guardian_warnings(context, view.row.spec)) if view else ""
+    )
     return (
         f"{shown} was withdrawn before any shard ran, because it did not reach enough of its "
         f"{durability.wanted} guardians{among} in time; see `meshd nodes`, and submit it again"
+        f"{upgrade}"
     )
+
+
+def guardian_warnings(context: RequestContext, spec: JobSpec) -> list[str]:
+    """Name the nodes whose release keeps them from guarding a job that has too few guardians."""
+    directory = context.node.cluster.directory
+    keys = ", ".join(needed_features(spec).values())
+    old = [node for node in directory.members if key_refusal(directory, node, spec)] if keys else []
+    if not old:
+        return []
+    names = some_names(sorted(map(context.names.name_of, old)))
+    return [
+        f"{names} cannot guard a job with {keys}, which needs a later release; upgrade meshd there"
+    ]
 
 
 def _outcome_unknown(shown: str) -> MeshError:

@@ -88,6 +88,12 @@ def _check_gpus(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId,
         message = (
             f"{subject} needs {demand.describe()}, and no node known here that may run it has "
         )
+        absent = (
+            n for n in beacons if installed_gpus_in(advertised_by(cluster, n)).can_serve(demand)
+        )
+        if names := some_names(sorted(map(context.names.name_of, absent)), _NAMES_LISTED):
+            advice = "see whether they are drained, or ruled out by the job or by their settings"
+            raise MeshError("no-candidates", f"{message}that, unlike {names}; {advice}")
         if not gpus[best].gpus:
             advice = "start a node on a machine with an NVIDIA GPU; `meshd doctor` there checks it"
             raise MeshError("no-candidates", f"{message}a GPU; {advice}")

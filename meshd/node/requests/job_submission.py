@@ -20,6 +20,7 @@ from meshd.node.requests.job_acceptance import (
     await_durable,
     durability_warnings,
     earlier_submission,
+    guardian_warnings,
 )
 from meshd.node.requests.job_admission import (
     absence_warnings,
@@ -137,4 +138,5 @@ def _admitted(
     wait = JobWaits(context).of(view.job)
     late = [f"the job {wait.message}"] if wait and wait.after_deadline else []
     risks = durability_warnings(view, scheduler.replicator.durability(view.job, view.row.spec))
+    risks += guardian_warnings(context, view.row.spec) if risks else []
     return JobAdmitted(view.job, existing, warnings=(*warnings, *late, *risks))

@@ -1,9 +1,11 @@
 """The GPUs that a shard needs on a node, whether it asks for them or its accelerator does."""
 
+from collections.abc import Iterable
+
 from meshd.scheduler.power.supply import gpu_share_of
 from protocols.bounds import SLOTS_MAX
 from protocols.features import V12, accelerators_in, best_first
-from protocols.gpus import GPU_ACCELERATORS, GpuDemand, gpus_in, installed_gpus_in
+from protocols.gpus import GPU_ACCELERATORS, GpuDemand, NodeGpus, gpus_in, installed_gpus_in
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
 
 
@@ -64,3 +66,14 @@ def gpu_places(spec: JobSpec, work: JobSpec | StageSpec, features: tuple[str, ..
     """Return how many of a stage's shards a node's GPUs hold, or `SLOTS_MAX` if they need none."""
     demand = demand_on(spec, work, features)
     return max(1, gpus_in(features).runs_at_once(demand)) if demand.gpus else SLOTS_MAX
+
+
+def gpu_room(demand: GpuDemand, features: tuple[str, ...], taken: Iterable[GpuDemand]) -> int:
+    """Return how many runs that need GPUs fit on a node beside others, if those are well packed."""
+    gpus = gpus_in(features)
+    used_mb = sum(each.memory_mb or each.gpus * gpus.memory_mb for each in taken)
+    full, part_mb = divmod(used_mb, max(1, gpus.memory_mb))
+    untouched = NodeGpus(max(0, gpus.gpus - full - bool(part_mb)), gpus.memory_mb)
+    shares_one = demand.memory_mb and part_mb and full < gpus.gpus
+    beside = (gpus.memory_mb - part_mb) // demand.memory_mb if shares_one else 0
+    return untouched.runs_at_once(demand) + beside
