@@ -197,6 +197,14 @@ WIRE_CODES: dict[str, tuple[str, str]] = {
         "`Decline`, `Bid`",
         "The node already holds the maximum number of shards, and this one outranks none of them.",
     ),
+    "gpus-reserved": (
+        "`Decline`, `Bid`",
+        "Resident programs or served models have reserved the GPUs that the shard needs.",
+    ),
+    "too-few-gpus": (
+        "`Decline`, `Bid`, `ResidentReport`, a standing job's state",
+        "The work needs more GPUs than the node has, or a larger part than any of them holds.",
+    ),
     "too-few-slots": ("`Decline`, `Bid`", "The shard needs more cores than the node has slots."),
     "too-little-memory": (
         "`Decline`, `Bid`",

@@ -74,6 +74,12 @@ JOBS = (
         "bad-job",
     ),
     Limit(
+        "shards that wait for a node's GPUs",
+        "meshd.scheduler.placement:GPU_QUEUE_MAX",
+        "",
+        "queue-full",
+    ),
+    Limit(
         "shards that a node queues beyond its slots",
         "meshd.scheduler.placement:QUEUE_MAX",
         "",

@@ -78,6 +78,7 @@ FEATURES = {
         V10 V11 V12 FILES STREAMS DRAINED SICK SHARED OWN_WORK COMMIT SANDBOX MODEL SERVICES
         PYTHON PLATFORM IMAGE ACCELERATOR MEMORY CONFIGURED_MEMORY TRANSFER_MEMORY
     """,
+    "protocols.gpus": "GPUS INSTALLED_GPUS",
 }
 """The constants that name features, or the prefixes of features, by the module that has them."""
 

@@ -4,6 +4,8 @@ from unittest.mock import AsyncMock
 
 import msgspec
 
+from meshd.node.requests import job_sizes
+from protocols.gpus import NodeGpus
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.conditions import NodeCondition
 from meshd.cluster.directory import Directory
@@ -289,6 +291,22 @@ async def host_network_on_a_strict_node(mesh):
 @row("no-candidates", "lower limits.cores")
 async def more_cores_than_slots(mesh):
     return await submit(mesh, limits=Limits(cores=8, reserved_mb=64))
+
+
+@row("no-candidates", "may run it has a GPU; start a node on a machine with")
+async def gpu_in_a_mesh_without_any(mesh):
+    return await submit(mesh, limits=Limits(gpus=1))
+
+
+@row("no-candidates", "has 1 GPU of 100 MB; lower limits.gpus")
+async def more_gpus_than_any_node_has(mesh):
+    mesh.patch(job_sizes, "installed_gpus_in", lambda features: NodeGpus(1, 100))
+    return await submit(mesh, limits=Limits(gpus=2))
+
+
+@row("bad-job", "give a command its GPU with --gpus 1")
+async def command_with_the_accelerator_cuda(mesh):
+    return await submit(mesh, kind="command", accelerator="cuda")
 
 
 @row("no-candidates", "the nodes offer 3.11")

@@ -38,7 +38,7 @@ class Fleet:
     def wait(self, seconds: float) -> None:
         self.world.run_for(round(seconds * SECOND))
 
-    def ask(self, request: Any, at: str = "a") -> tuple[str, ...]:
+    def ask(self, request: Any, at: str = "a", wait_s: float = 1) -> tuple[str, ...]:
         """Make a request, keep its `result` and return its warnings, or raise its refusal."""
         node = self.world.node(at)
         effects = []
@@ -49,7 +49,7 @@ class Fleet:
 
         node.handle = handle
         self.world.inject(self.world.host(at), RequestMade(next(self._numbers), request))
-        self.wait(1)
+        self.wait(wait_s)
         del node.handle
         (answer,) = (each for each in effects if isinstance(each, RequestAnswered))
         if isinstance(answer.outcome, RequestRefusal):
