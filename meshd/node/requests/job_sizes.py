@@ -74,32 +74,31 @@ def accelerator_faults(spec: JobSpec) -> Iterator[str]:
 
 
 def _check_gpus(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]) -> None:
-    """Raise "no-candidates", naming the node with most, if no node has the GPUs for a stage."""
-    cluster = context.node.cluster
+    """Raise "no-candidates", with advice, if no node that may run a stage has its GPUs."""
     for subject, work in _subjects(spec):
         demand = work.limits.gpu_demand
-        nodes = _working_nodes(context, spec, work, beacons) if demand.gpus else ()
-        gpus = {node: installed_gpus_in(advertised_by(cluster, node)) for node in nodes}
-        if not gpus or any(each.can_serve(demand) for each in gpus.values()):
+        if not demand.gpus:
             continue
-        best = max(
-            gpus, key=lambda node: gpus[node].memory_mb if demand.memory_mb else gpus[node].gpus
-        )
+        gpus = {n: installed_gpus_in(advertised_by(context.node.cluster, n)) for n in beacons}
+        large = {node for node in beacons if gpus[node].can_serve(demand)}
+        nodes = _working_nodes(context, spec, work, beacons)
+        if not nodes or large.intersection(nodes):
+            continue
+        best = max(nodes, key=lambda n: gpus[n].memory_mb if demand.memory_mb else gpus[n].gpus)
+        if large:
+            names = some_names(sorted(map(context.names.name_of, large)), _NAMES_LISTED)
+            advice = f"a drain, a setting or the job's placement rules out {names}"
+        elif gpus[best].gpus:
+            key = "limits.gpu_memory_mb" if demand.memory_mb else "limits.gpus"
+            advice = keyed(
+                t"{context.names.name_of(best)} has {gpus[best].describe()}; lower {key:key}"
+            )
+        else:
+            advice = "start a node on a machine with an NVIDIA GPU, which `meshd doctor` checks"
         message = (
-            f"{subject} needs {demand.describe()}, and no node known here that may run it has "
+            f"{subject} needs {demand.describe()}, which no node known here that may run it has"
         )
-        absent = (
-            n for n in beacons if installed_gpus_in(advertised_by(cluster, n)).can_serve(demand)
-        )
-        if names := some_names(sorted(map(context.names.name_of, absent)), _NAMES_LISTED):
-            advice = "see whether they are drained, or ruled out by the job or by their settings"
-            raise MeshError("no-candidates", f"{message}that, unlike {names}; {advice}")
-        if not gpus[best].gpus:
-            advice = "start a node on a machine with an NVIDIA GPU; `meshd doctor` there checks it"
-            raise MeshError("no-candidates", f"{message}a GPU; {advice}")
-        message += f"that; {context.names.name_of(best)} has {gpus[best].describe()}"
-        key = "limits.gpu_memory_mb" if demand.memory_mb else "limits.gpus"
-        raise MeshError("no-candidates", keyed(t"{message}; lower {key:key}"))
+        raise MeshError("no-candidates", keyed(t"{message}; {advice}"))
 
 
 def check_sizes(context: RequestContext, spec: JobSpec, beacons: Mapping[NodeId, Beacon]) -> None:

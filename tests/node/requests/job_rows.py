@@ -4,8 +4,6 @@ from unittest.mock import AsyncMock
 
 import msgspec
 
-from meshd.node.requests import job_sizes
-from protocols.gpus import NodeGpus
 from meshd.cluster.cluster import Cluster
 from meshd.cluster.conditions import NodeCondition
 from meshd.cluster.directory import Directory
@@ -21,11 +19,13 @@ from meshd.node.requests import (
     job_lookup,
     job_operator,
     job_retry,
+    job_sizes,
     job_submission,
 )
 from meshd.scheduler.jobs.states import JobStatus
 from protocols.cid import cid_of
 from protocols.features import NODE_FEATURES, SANDBOX
+from protocols.gpus import NodeGpus
 from protocols.jobspec import Limits, OutputsOf, PlacementSpec, ShardSpec
 from tests.node.requests.job_calls import (
     cancel,
@@ -293,7 +293,7 @@ async def more_cores_than_slots(mesh):
     return await submit(mesh, limits=Limits(cores=8, reserved_mb=64))
 
 
-@row("no-candidates", "may run it has a GPU; start a node on a machine with")
+@row("no-candidates", "may run it has; start a node on a machine with")
 async def gpu_in_a_mesh_without_any(mesh):
     return await submit(mesh, limits=Limits(gpus=1))
 

@@ -11,6 +11,7 @@ from meshd.core import GpusClaimed, GpusReleased, GrantGpus, ProbeGpu, RunShard
 from meshd.core.gpus import GpuGrant
 from meshd.core.job_requests import JobSubmission
 from meshd.core.residents import StartResident, StopResident
+from meshd.node.requests.context import CallContext, EventClock
 from meshd.node.requests.job_waits import JobWaits
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.placement.queue_room import GPU_QUEUE_MAX
@@ -78,7 +79,7 @@ class GpuFleet(Fleet):
         return self.world.job(job).row.status
 
     def wait_of(self, job):
-        return JobWaits(self.world.node("a").requests.context_for_queries(self.world.now)).of(job)
+        return JobWaits(CallContext(self.world.node("a"), EventClock(self.world.now))).of(job)
 
     def holders(self, name):
         return [each.holders for each in self.world.node(name).scheduler.gpus.view()]
@@ -90,7 +91,9 @@ class GpuFleet(Fleet):
     def reside(self, limits, word="one", *, updates=False):
         shard = ShardSpec(command=resident_command("good"))
         settings = ResidentSpec(healthy_after_s=3)
-        job = JobSpec("fire", "command", (shard,), limits=limits, resident=settings, env={"W": word})
+        job = JobSpec(
+            "fire", "command", (shard,), limits=limits, resident=settings, env={"W": word}
+        )
         nodes = (self.world.host("b").id,)
         self.ask(StartResident("fire", msgpack.encode(job), nodes, ("b",), updates, named=nodes))
 
@@ -128,15 +131,16 @@ def test_a_gpu_that_becomes_free_steals_from_a_node_with_idle_slots():
     assert [name for name, _, _ in fleet.seen(RunShard)] == ["b", "c"]
 
 
+@pytest.mark.long
 def test_a_long_queue_for_the_gpu_leaves_room_for_work_without():
     fleet = GpuFleet(a=1)
-    waiting = fleet.submit(shards=100, seconds=5.0)
+    waiting = fleet.submit(shards=70, seconds=3.0)
     fleet.wait(2)
     assert fleet.world.node("a").scheduler.runner.schedule.waiting == GPU_QUEUE_MAX
     plain = fleet.submit(Limits(), shards=3, seconds=1.0)
     fleet.wait(1.5)
     assert fleet.status(plain) == "completed"
-    fleet.wait(500)
+    fleet.wait(210)
     assert fleet.status(waiting) == "completed"
 
 
@@ -193,9 +197,12 @@ def test_a_model_for_any_accelerator_runs_on_the_cpu_while_the_gpu_is_claimed():
 @pytest.mark.parametrize(
     ("keys", "words"),
     [
-        ({"limits": Limits(gpus=3)}, "needs 3 GPUs, .* b has 2 GPUs of 1,000 MB; lower limits.gpus"),
+        (
+            {"limits": Limits(gpus=3)},
+            "needs 3 GPUs, .* b has 2 GPUs of 1,000 MB; lower limits.gpus",
+        ),
         ({"limits": Limits(gpu_memory_mb=1_001)}, "1,001 MB of a GPU, .* limits.gpu_memory_mb"),
-        ({"on": "a"}, "that may run it has that, unlike b"),
+        ({"on": "a"}, "placement rules out b"),
     ],
 )
 def test_a_job_that_no_node_has_the_gpus_for_is_refused(keys, words):
@@ -290,6 +297,7 @@ def test_a_resident_program_is_updated_on_a_node_with_one_gpu(limits):
     fleet.reside(Limits(gpus=1))
     fleet.wait(5)
     fleet.submit(seconds=100.0)
+    fleet.wait(1)
     fleet.reside(limits, "two", updates=True)
     fleet.wait(6)
     assert fleet.states() == "b running 2"

@@ -205,7 +205,11 @@ class Bidder[Key: Hashable]:
         lacks_power = load.power is not None and load.power.begins_at > now
         return 0 if not load.slots or lacks_power else max(0, self._room().slots)
 
-    def idle_gpus(self) -> NodeGpus:
+    def has_idle_gpu(self) -> bool:
+        """Return whether another node's shard could have a GPU here, or a part of one."""
+        return any(self._idle_gpus())
+
+    def _idle_gpus(self) -> NodeGpus:
         """Return the GPUs that another node's shard could have, as `GpuPool.idle` does."""
         is_awaited = any(task.loan for task in self._schedule.view()[1].values())
         return NodeGpus() if is_awaited else self._schedule.gpus.idle()
@@ -218,7 +222,7 @@ class Bidder[Key: Hashable]:
         policy = self._policy
         room = self._room()
         run_ns = self._supply.affordable_ns(now)
-        gpus = self.idle_gpus() if policy.gpus else None
+        gpus = self._idle_gpus() if policy.gpus else None
         return [
             Steal(
                 policy.kinds,

@@ -76,6 +76,7 @@ class WorkStealing:
         self._messenger = JobMessenger(me, PacketLabel.WORK_STEALING, pace)
         self._free = 0
         """Number of free slots at the last review, or 0 if no queue was known then."""
+        self._had_gpu = False
         self._queues_begun = 0
         """The value of `LoadTable.queues_begun` at the last review."""
         self._backoffs: dict[NodeId, _Pause] = {}
@@ -97,10 +98,12 @@ class WorkStealing:
         """Schedule or run a search for work if a slot is free and another node has a queue.
 
         Call this after every change of a load. The backoff starts anew when the number of free
-        slots changes.
+        slots changes, or a GPU becomes free.
         """
         free = self._free_slots(now) if self._loads.queues else 0
-        has_changed = free != self._free
+        has_gpu = bool(free and self._runner.policy.gpus) and self._runner.bidder.has_idle_gpu()
+        has_changed = free != self._free or has_gpu > self._had_gpu
+        self._had_gpu = has_gpu
         has_new_queue = self._loads.queues_begun != self._queues_begun
         self._free = free
         self._queues_begun = self._loads.queues_begun
@@ -160,7 +163,7 @@ class WorkStealing:
             if candidate.node != self._me
         ]
         queues = [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
-        if self._runner.policy.gpus and any(self._runner.bidder.idle_gpus()):
+        if self._runner.policy.gpus and self._runner.bidder.has_idle_gpu():
             queued = self._loads.queued_for_gpus
             queues = [(node, ns + GPU_RUN_NS * queued(node, now), to) for node, ns, to in queues]
         return [queue for queue in queues if not PLACEMENT.is_gap(queue[2])]
