@@ -5,8 +5,6 @@ looks: before a run, after it, at a periodic check, or when the node asks it to 
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
-from functools import reduce
 from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.core import Event, GpuProbed
@@ -38,20 +36,11 @@ PROBE_NS = SECOND
 """Time that a probe of a withdrawn GPU takes, since it starts a process."""
 
 
-class GpuTotals(NamedTuple):
-    """The GPU-seconds that a host has lent, and the energy that shards have used in them."""
-
-    lent_s: float = 0.0
-    energy_j: float = 0.0
-
-
-@dataclass(slots=True)
-class _Loan:
+class _Loan(NamedTuple):
     """The GPUs that one run, resident program or replica has."""
 
     grant: GpuGrant
     since: Instant
-    count: float
     power_w: float
     abort: Callable[[], None] | None
     """Ends the borrower with "gpu-shortage". It is None for a replica, which its node ends."""
@@ -87,7 +76,7 @@ class HostGpus:
         self._reported: set[int] = set()
         """The GPUs that the running node was last told are sick."""
         self._loans: dict[str, _Loan] = {}
-        self._ended = GpuTotals()
+        self._ended_s = self._ended_j = 0.0
         self._crashes = 0
 
     # --- loans ----------------------------------------------------------------------------------
@@ -105,8 +94,9 @@ class HostGpus:
             speed: The throttled speed of a shard, by which it draws power. Other work has none.
         """
         self._check(grant.devices)  # A fault that has ended does not concern the new borrower.
-        count = self.count_of(grant)
-        self._loans[borrower] = _Loan(grant, self._now(), count, count * self.each_w * speed, abort)
+        self.take_back(borrower)  # A claim replaces its namesake.
+        power_w = self.count_of(grant) * self.each_w * speed
+        self._loans[borrower] = _Loan(grant, self._now(), power_w, abort)
         self.spoiled.discard(borrower)
         if not self.faults.keys().isdisjoint(grant.devices):
             self.spoiled.add(borrower)
@@ -126,20 +116,25 @@ class HostGpus:
         loan = self._loans.pop(borrower, None)
         if loan is None:
             return None
-        self._ended = self._plus(self._ended, loan)
-        energy_j = self._plus(GpuTotals(), loan).energy_j if self.each_w else None
+        self._ended_s += self.count_of(loan.grant) * self._age_s(loan)
+        self._ended_j += loan.power_w * self._age_s(loan)
+        energy_j = loan.power_w * self._age_s(loan) if self.each_w else None
         return GpuUse(len(loan.grant.devices), energy_j, loan.grant.memory_mb or None, 1.0)
 
     @property
-    def totals(self) -> GpuTotals:
-        """The use of the GPUs by all loans until now."""
-        return reduce(self._plus, self._loans.values(), self._ended)
+    def lent_s(self) -> float:
+        """The GPU-seconds of all loans until now."""
+        running = (self.count_of(loan.grant) * self._age_s(loan) for loan in self._loans.values())
+        return self._ended_s + sum(running)
 
-    def _plus(self, totals: GpuTotals, loan: _Loan) -> GpuTotals:
-        seconds = (self._now() - loan.since) / SECOND
-        return GpuTotals(
-            totals.lent_s + loan.count * seconds, totals.energy_j + loan.power_w * seconds
-        )
+    @property
+    def energy_j(self) -> float:
+        """The energy that shards have used on the GPUs until now."""
+        running = (loan.power_w * self._age_s(loan) for loan in self._loans.values())
+        return self._ended_j + sum(running)
+
+    def _age_s(self, loan: _Loan) -> float:
+        return (self._now() - loan.since) / SECOND
 
     def _abort(self, borrower: str) -> None:
         abort = self._loans[borrower].abort

@@ -118,7 +118,7 @@ def _penalty_s(scenario: Scenario) -> float:
 
 def _probe_s(scenario: Scenario) -> float:
     """Return the time for which a healed GPU may wait for its next probe."""
-    return PROBE_BACKOFF.delay_max_ns / SECOND if FailGpu in map(type, scenario.timeline) else 0
+    return  / SECOND if FailGpu in map(type, scenario.timeline) else 0
 
 
 def _tombstone_s(scenario: Scenario) -> float:

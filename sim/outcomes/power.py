@@ -54,9 +54,9 @@ def gpu_counters(hosts: Sequence[HostGpus], run_ns: Duration) -> dict[str, float
     if not (hosts and run_ns):
         return {}
     offered_s = sum(len(each.sizes_mb) for each in hosts) * run_ns / SECOND
-    counters = {"gpu_share": sum(each.totals.lent_s for each in hosts) / offered_s}
+    counters = {"gpu_share": sum(each.lent_s for each in hosts) / offered_s}
     if any(each.each_w for each in hosts):
-        counters["gpu_energy_wh"] = sum(each.totals.energy_j for each in hosts) / 3_600
+        counters["gpu_energy_wh"] = sum(each.energy_j for each in hosts) / 3_600
     return counters
 
 

@@ -182,6 +182,19 @@ def test_the_bound_counts_slots_and_speeds(fleet: Path, more: str, ceiling: Ceil
     assert found.on_time == pytest.approx(ceiling.on_time, abs=0.051)
 
 
+@pytest.mark.parametrize(
+    ("gpus", "keys", "on_time"),
+    [(1, "gpus = 1", 0.4), (2, "gpus = 1", 0.85), (1, "gpu_memory_mb = 40_960", 0.85)],
+)
+def test_the_bound_counts_gpus(fleet: Path, gpus: int, keys: str, on_time: float) -> None:
+    text = CABLE.replace("guardians = 1", f"guardians = 1, {keys}")
+    grid = grid_of(document_of(text + "node.slots = 9"), [f"gpus={gpus}"], [1])
+    document = grid.candidates[0].trials[0].document
+    topology = prepare(document)
+    found = ceiling_of(document.scenario, topology, schedule_of(document.scenario, topology, 1))
+    assert (found.cause, found.on_time) == ("gpus", pytest.approx(on_time, abs=0.051))
+
+
 # --- the search ---------------------------------------------------------------------------------
 
 
