@@ -11,12 +11,12 @@ from itertools import count
 from typing import Any, Protocol, Self, TypeAlias
 
 import numpy as np
-from meshd.scheduler.placement.gpu_pool import GpuLoan
 
 from meshd.network.membership.membership import MISSED_NS
 from meshd.orbits.sunlight import ALWAYS_SUNLIT, SunlightProfile
 from meshd.scheduler.jobs.coordinator.lease_deadline import lease_length_ns
 from meshd.scheduler.placement.estimates import RuntimeEstimates
+from meshd.scheduler.placement.gpu_pool import GpuLoan
 from meshd.scheduler.placement.slots import SlotSchedule, SlotTask
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions

@@ -16,13 +16,13 @@ from itertools import pairwise
 from math import ceil
 from pathlib import Path
 
-from meshd.scheduler.jobs.holder.gpu_lender import PROBE_BACKOFF
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from meshd.base.units import parse_duration
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.routing.availability import PATIENCE, AwaitedRole
+from meshd.scheduler.jobs.holder.gpu_lender import PROBE_BACKOFF
 from meshd.scheduler.jobs.removals import LATE_NS
 from meshd.scheduler.placement.reputation import PENALTY_BACKOFF, WRONG_MAX
 from protocols.types import SECOND
@@ -118,7 +118,7 @@ def _penalty_s(scenario: Scenario) -> float:
 
 def _probe_s(scenario: Scenario) -> float:
     """Return the time for which a healed GPU may wait for its next probe."""
-    return  / SECOND if FailGpu in map(type, scenario.timeline) else 0
+    return PROBE_BACKOFF.limit_ns / SECOND if FailGpu in map(type, scenario.timeline) else 0
 
 
 def _tombstone_s(scenario: Scenario) -> float:

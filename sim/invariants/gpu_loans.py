@@ -3,11 +3,11 @@
 from collections import Counter
 from typing import NamedTuple
 
-from meshd.scheduler.jobs.holder.gpu_lender import PROBE_BACKOFF
 from msgspec import UnsetType
 
 from meshd.core import GpuProbed, GpusClaimed, GpusReleased, ResidentEnded, ShardFinished
 from meshd.core.gpus import GpuGrant
+from meshd.scheduler.jobs.holder.gpu_lender import PROBE_BACKOFF
 from protocols.gpus import GpuDemand, gpus_in
 from protocols.types import SECOND, Instant
 from sim.engine.host import Host
