@@ -169,13 +169,6 @@ def candidate_columns(rows: list[dict[str, Any]]) -> Columns:
     }
 
 
-def gpu_column(nodes: list[dict[str, Any]]) -> Columns:
-    """Return the column of the nodes' GPUs and their memory, or no column if none has a GPU."""
-    if not any(node.get("gpus") for node in nodes):
-        return {}
-    return {"GPUS": lambda n: f"{n['gpus']} x {n['gpu_memory_mb']:,} MB" if n["gpus"] else None}
-
-
 def speed_column(nodes: list[dict[str, Any]]) -> Columns:
     """Return the column of the nodes' compute speeds, or no column if none differs from 1."""
     if all(node.get("speed") in (None, 1) for node in nodes):

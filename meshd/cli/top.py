@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Annotated, Any
 
 from meshd.base.options import Option
-from meshd.cli.job_words import gpu_column
+from meshd.cli.gpu_words import gpu_column, own_gpus
 from meshd.cli.output import (
     TABLE_COLUMNS,
     Columns,
@@ -106,6 +106,7 @@ def screen(
         members += f" ({len(drained)} drained)"
     name = status["name"] + (" (drained)" if status.get("drained") else "")
     lines = [f"{name}  {status['mission_time'][:19]}Z  nodes: {members}"]
+    lines += [f"{label}  {text}" for label, text in own_gpus(status)]
     for problem in status.get("problems", ())[:2]:
         lines += textwrap.wrap(
             f"warning: {problem['message']}",

@@ -13,6 +13,7 @@ _WAITING = (
     ResidentState.ORDERED,
     ResidentState.HELD,
     ResidentState.FETCHING,
+    ResidentState.WAITING,
     ResidentState.STOPPING,
 )
 """The states of a node that has yet to get or finish its order."""

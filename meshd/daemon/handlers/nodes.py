@@ -44,7 +44,7 @@ from meshd.scheduler.jobs.states import JobStatus
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import accelerators_in, can_decrypt, memory_in
-from protocols.gpus import gpus_in
+from protocols.gpus import gpus_in, installed_gpus_in
 from protocols.record import Beacon, Presence
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -334,6 +334,7 @@ class NodesApi:
                     memory_configured=memory.is_configured,
                     gpus=gpus.gpus,
                     gpu_memory_mb=gpus.memory_mb or None,
+                    gpus_withdrawn=installed_gpus_in(presence.features).gpus - gpus.gpus,
                     problems=problems.get(member, []),
                 )
             )

@@ -8,6 +8,7 @@ from meshd.orbits.sky.timescale import format_time
 from meshd.orbits.sunlight import Sunlight
 from meshd.scheduler.jobs.states import JobView, ShardView
 from meshd.scheduler.power.solar_supply import SolarSupply
+from protocols.gpus import GpuUse
 from protocols.receipt import read_receipt
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, Instant, NodeId
@@ -81,6 +82,7 @@ def receipt_of(view: JobView, names: NodeNames) -> JobReceipt:
         energy_j=sum(joules) if joules else None,
         battery_wh=sum(watt_hours) if watt_hours else None,
         byte_hops=sum(each.input_byte_hops + each.result_byte_hops for each in receipts),
+        gpu_energy_j=view.gpu_energy_j,
     )
 
 
@@ -88,6 +90,7 @@ def _receipt(shard: ShardView, is_backup: bool, names: NodeNames) -> ShardReceip
     signed = shard.row.receipt
     assert signed is not None
     receipt = read_receipt(signed)
+    gpu_use = receipt.gpu_use or GpuUse(0)
     return ShardReceipt(
         shard=shard.shard,
         copy=shard.index != shard.shard,
@@ -105,4 +108,9 @@ def _receipt(shard: ShardView, is_backup: bool, names: NodeNames) -> ShardReceip
         receipt=signed.receipt.hex(),
         signature=signed.signature.hex(),
         backup=is_backup,
+        gpus=gpu_use.gpus,
+        gpu_energy_j=gpu_use.energy_j,
+        gpu_memory_mb=gpu_use.memory_mb,
+        gpu_utilization=gpu_use.utilization,
+        gpu_temperature_c=gpu_use.temperature_c,
     )

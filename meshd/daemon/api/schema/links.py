@@ -158,6 +158,8 @@ class KnownNode(msgspec.Struct):
     """Number of GPUs that the node offers, without those that it has withdrawn as sick."""
     gpu_memory_mb: int | None = None
     """Memory of the largest of them, in mebibytes; null if it offers none."""
+    gpus_withdrawn: int = 0
+    """Number of further GPUs that the node has withdrawn, and tries again by itself."""
 
 
 class ConnectRequest(Request, frozen=True):
