@@ -17,6 +17,13 @@ from meshd.host.adapters.home_folder import home_folder
 from meshd.host.adapters.log_file import LOG
 from meshd.host.adapters.terminal import print_bytes
 from meshd.host.config import PREFIX, Config, load_config, sources_of, up_command
+from meshd.host.workers.gpus.devices import (
+    LIBRARIES_VARIABLE,
+    MODULE_LOADER,
+    VISIBLE_VARIABLE,
+    driver_search_path,
+    has_driver,
+)
 from meshd.host.workers.sandbox.shares import Share
 
 SYSTEMD = """\
@@ -28,7 +35,7 @@ Wants=network-online.target
 [Service]
 Type=notify{user}
 Environment={environment}
-ExecStartPre=+{make_home}
+ExecStartPre=+{make_home}{load_driver}
 ExecStart={start}
 Restart=on-failure
 RestartSec=2
@@ -48,6 +55,9 @@ LimitNOFILE=65536
 WantedBy={target}
 """
 """Template of the systemd unit file, to be filled in with `str.format`."""
+
+LOAD_DRIVER = f"\nExecStartPre=-+{MODULE_LOADER} --unified-memory --create-nvidia-device-file=0"
+"""The directive that creates CUDA's devices, which NoNewPrivileges keeps the daemon from doing."""
 
 SHARED_TMP = "ReadWritePaths=/tmp\nUnsetEnvironment=XDG_RUNTIME_DIR"
 """Unit directives that replace `PrivateTmp=yes` when the daemon needs the real /tmp.
@@ -95,9 +105,19 @@ def unit(
     variables = (source for source in sources_of(folder, {}).values() if source.startswith(PREFIX))
     environment = {name: os.environ[name] for name in variables}
     environment |= {WAIT_VARIABLE: "1", "NUMBA_CACHE_DIR": str(folder / "kernels")}
+    if has_driver():
+        environment |= _gpu_environment()
     service = _Service(folder, getpass.getuser() if system else None, environment)
     text = _launchd(service) if sys.platform == "darwin" else _systemd(service, config)
     print_bytes(text.encode())
+
+
+def _gpu_environment() -> dict[str, str]:
+    """Return the variables with which the daemon finds the same GPUs as one started here would."""
+    environment = {name: os.environ[name] for name in (VISIBLE_VARIABLE,) if name in os.environ}
+    if folders := driver_search_path():
+        environment[LIBRARIES_VARIABLE] = os.pathsep.join(folders)
+    return environment
 
 
 def _systemd(service: _Service, config: Config) -> str:
@@ -115,6 +135,7 @@ def _systemd(service: _Service, config: Config) -> str:
         user=f"\nUser={service.user}" if service.user else "",
         environment=" ".join(_word(f"{k}={v}") for k, v in environment.items()),
         make_home=_command_line(["/bin/sh", "-c", script, home, *owner]),
+        load_driver=LOAD_DRIVER if os.access(MODULE_LOADER, os.X_OK) else "",
         start=_command_line(up_command(service.home, {})),
         home=_word(home),
         # With the dash, the unit starts even if the path is missing.

@@ -8,6 +8,7 @@ from tests.docs.markdown_tables import code, page, table
 
 SOURCES = (
     "meshd/daemon/handlers/metrics.py",
+    "meshd/daemon/handlers/gpus.py",
     "meshd/daemon/handlers/resident_gauges.py",
     "meshd/apps/serving/metrics.py",
 )

@@ -64,7 +64,7 @@ class PipedShards:
         self._folder: Path | None = None
         self._numbers = itertools.count()
         # The channel is bounded by the node's slots.
-        self._starting, self._started = trio.open_memory_channel[tuple[str, socket.socket]](
+        self._starting, self._started = trio.open_memory_channel[tuple[RunShard, socket.socket]](
             math.inf
         )
 
@@ -77,7 +77,7 @@ class PipedShards:
                 return self._context.driver.post(ShardFinished(shard.run, "crashed", message))
             env = shard.options.env | {PIPE_VARIABLE: listener.getsockname()}
             shard = dataclasses.replace(shard, given_options=replace(shard.options, env=env))
-            self._starting.send_nowait((shard.run, listener))
+            self._starting.send_nowait((shard, listener))
         self._workers.run(shard)
 
     def stop(self, run: str) -> None:
@@ -93,8 +93,8 @@ class PipedShards:
         """Relay the pipes of all piped shards until cancelled."""
         with self._cleanup:
             async with trio.open_nursery() as nursery:
-                async for run, listener in self._started:
-                    nursery.start_soon(self._serve_run, run, listener)
+                async for shard, listener in self._started:
+                    nursery.start_soon(self._serve_run, shard, listener)
 
     def _listen(self) -> socket.socket:
         if self._folder is None or not self._folder.exists():
@@ -111,7 +111,8 @@ class PipedShards:
         running = (shard for shard in held if shard.state is RunState.RUNNING)
         return next((shard.scheduler for shard in running if shard.run == run), None)
 
-    async def _serve_run(self, run: str, listener: socket.socket) -> None:
+    async def _serve_run(self, shard: RunShard, listener: socket.socket) -> None:
+        run = shard.run
         with suppress(MeshError, OSError):  # The coordinator learns of it when the shard ends.
             pipe = await self._accept(run, listener)
             if pipe is None:
@@ -119,7 +120,9 @@ class PipedShards:
             async with pipe:
                 if (coordinator := self._coordinator_of(run)) is not None:
                     verdict = partial(self._is_unharmed, run)
-                    await self._join(run, WorkerPipe(self._context, pipe, coordinator, verdict))
+                    gpus = shard.gpus or None
+                    ours = WorkerPipe(self._context, pipe, coordinator, verdict, gpus)
+                    await self._join(run, ours)
         await trio.sleep(EXIT_S)
         self._workers.stop(run)
 

@@ -7,6 +7,7 @@ import trio
 from meshd.apps.executor.fetches import FetchSplitter
 from meshd.apps.executor.worker.frames import HEADER, FrameKind, raw_frame
 from meshd.core import BlobFailed, BlobStored, BlobWanted, OwnerKind
+from meshd.core.gpus import GpuGrant
 from meshd.core.shortage import KernelCounts
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
@@ -33,6 +34,7 @@ class WorkerPipe:
     Args:
         is_unharmed: Waits for the verdict on the worker's run, given the kernel's counters before
             and after they have changed.
+        gpus: The worker's GPUs, if it has any.
     """
 
     def __init__(
@@ -41,6 +43,7 @@ class WorkerPipe:
         pipe: trio.SocketStream,
         node: NodeId,
         is_unharmed: Callable[[KernelCounts, KernelCounts], Awaitable[bool]],
+        gpus: GpuGrant | None = None,
     ) -> None:
         self.node = node
         """The caller's node, from which stored values are fetched."""
@@ -50,6 +53,7 @@ class WorkerPipe:
         self._pipe = pipe
         self._splitter = FetchSplitter()
         self._is_unharmed = is_unharmed
+        self._gpus = gpus
         self._cleared = kernel_counts()
         """The kernel's counters up to which the worker's calls are known to be unharmed."""
 
@@ -58,7 +62,7 @@ class WorkerPipe:
 
         A call can survive the kernel's killing or refusing of a subprocess, and return half of its
         answer. The bytes that follow such an event are therefore held until the run is judged. A
-        harmed worker counts as exited.
+        harmed worker counts as exited, and so does one whose GPU turns out to be faulty.
         """
         try:
             data = bytes(await self._pipe.receive_some(SEGMENT_BYTES_MAX))
@@ -68,6 +72,9 @@ class WorkerPipe:
             if not await self._is_unharmed(self._cleared, counts):
                 return b""
             self._cleared = counts
+        # A full segment is nearly always the middle of a large result, whose end gets the check.
+        if self._gpus and 0 < len(data) < SEGMENT_BYTES_MAX:
+            return data if await self._context.gpus.are_sound(self._gpus) else b""
         return data
 
     async def send_all(self, data: bytes) -> None:

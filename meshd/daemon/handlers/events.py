@@ -95,7 +95,7 @@ class EventLog:
 
     def on_notification(self, notification: Notification) -> None:
         """Count a notification and add it to the buffer of recent events."""
-        if isinstance(notification, GrantGpus):
+        if isinstance(notification, GrantGpus):  # It concerns only the replica that has asked.
             return
         now = self._clock.now()
         logged = is_logged(notification)
@@ -159,6 +159,7 @@ class EventLog:
 
     def _row(self, notification: Notification) -> JsonObject:
         """Format a notification as a JSON row, with names for node ids and sizes for payloads."""
+        assert not isinstance(notification, GrantGpus)
         name = self._names.name_of
         stamped = self._stamped
         match notification:
@@ -198,8 +199,6 @@ class EventLog:
                 return stamped(
                     "job", job=shown, what=what, shard=shard, node=holder, code=code or None
                 )
-            case GrantGpus():
-                raise AssertionError("a grant concerns only the replica that has claimed it")
 
     def _note(self, code: str, fields: Mapping[str, str | float]) -> JsonObject:
         row = self._stamped(code, **{key: self._shown(key, fields[key]) for key in fields})

@@ -16,6 +16,7 @@ from meshd.daemon.api.schema.passes import PassOutcome
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.gpus import gpu_metrics
 from meshd.daemon.handlers.link_totals import LinkTotals
 from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
@@ -80,6 +81,7 @@ class MetricsCollector(Collector):
         yield from self._packets()
         yield from self._work()
         yield from self._power()
+        yield from gpu_metrics(self._context.gpus.states)
         programs = self._context.node.residents.views(self._context.clock.now())
         yield from resident_gauges(programs, self._context.names.name_of)
         for application in self._applications.all:

@@ -12,6 +12,7 @@ from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.control_groups import kernel_counts
 from meshd.host.workers.child.run_folder import RunFolder
+from meshd.host.workers.gpus.lender import GpuLender
 from meshd.host.workers.sandbox.beneath import open_beneath
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid
@@ -32,8 +33,14 @@ class CheckpointWatcher:
     """
 
     def __init__(
-        self, shard: RunShard, blobs: BlobStore, post: Callable[[Event], None], begun: float
+        self,
+        shard: RunShard,
+        blobs: BlobStore,
+        post: Callable[[Event], None],
+        begun: float,
+        gpus: GpuLender | None = None,
     ) -> None:
+        self._gpus = gpus or GpuLender()
         self._shard = shard
         self._blobs = blobs
         self._post = post
@@ -59,6 +66,8 @@ class CheckpointWatcher:
                 # The run may have been harmed. If it still runs at the next poll, it was not.
                 self._counts = counts
                 self._last = None
+                return
+            if not await self._gpus.are_sound(self._shard.gpus):
                 return
             cid, size, checksums = await trio.to_thread.run_sync(hash_file, target)
             self._blobs.adopt(target, cid, size, checksums)

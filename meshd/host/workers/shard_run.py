@@ -283,7 +283,7 @@ class ShardRun:
         shard = self.shard
         begun = trio.current_time()
         limit = self._start_time_limit()
-        checkpoints = CheckpointWatcher(shard, self.blobs, self.post, begun)
+        checkpoints = CheckpointWatcher(shard, self.blobs, self.post, begun, self.gpus)
         stderr_due = begun + _CHECK_S
         while True:
             now = trio.current_time()

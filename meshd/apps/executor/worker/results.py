@@ -2,6 +2,7 @@
 
 import errno
 import io
+import os
 import pickle
 import re
 import socket
@@ -18,6 +19,9 @@ _CHAIN_MAX = 16
 
 _OFFLINE = (errno.ENETUNREACH, errno.ECONNREFUSED, errno.EACCES, errno.EADDRNOTAVAIL)
 """The errors of a socket in a sandbox without the node's network."""
+
+_GPU_WORDS = re.compile(r"\b(lib)?(cuda|nvidia|gpus?\b)", re.IGNORECASE)
+"""Pattern of the words in an error that suggest that a call has looked for a GPU."""
 
 PART_BYTES = 1 << 20
 """Size of the pieces in which a large result is streamed while it is being pickled."""
@@ -65,6 +69,9 @@ def failure_of(error: BaseException) -> Failure:
     if isinstance(error, FileNotFoundError) and error.filename is not None:
         with suppress(Exception):  # A subclass may be frozen.
             error.add_note("A worker has only the executor's `files` and those that calls save.")
+    with suppress(Exception):  # Its message is made by the user's code.
+        if not os.environ.get("CUDA_VISIBLE_DEVICES") and _GPU_WORDS.search(str(error)):
+            error.add_note("The worker has no GPU. To give each one, use `executor(gpus=1)`.")
     if remedy := _sandbox_remedy(error):
         with suppress(Exception):
             error.add_note(f"If the node's sandbox is the cause, start the node with {remedy}.")

@@ -17,7 +17,13 @@ from meshd.core.gpus import GPU_SHORTAGE, GpuGrant
 from meshd.host.workers.child.limits import out_of_gpu_memory
 from meshd.host.workers.gpus.devices import Gpu
 from meshd.host.workers.gpus.nvml import NvmlClient, cuda_fault
-from meshd.host.workers.gpus.readings import GpuMeter, GpuReading, hardware_fault, memory_fault
+from meshd.host.workers.gpus.readings import (
+    EnergyCount,
+    GpuMeter,
+    GpuReading,
+    hardware_fault,
+    memory_fault,
+)
 from meshd.host.workers.process import WorkerProcess
 from protocols.errors import MeshError
 from protocols.gpus import GPUS_MAX
@@ -84,6 +90,7 @@ class GpuState:
     fault: str = ""
     """What is wrong with the GPU, or "" if it works. Only a probe clears it."""
     reading: GpuReading = field(default_factory=GpuReading)
+    energy: EnergyCount = field(default_factory=EnergyCount)
     known_errors: int | None = None
     """The latest count of uncorrected errors."""
     loans: list[GpuLoan] = field(default_factory=list)
@@ -174,7 +181,7 @@ class GpuLender:
             yield loan
             loan.is_in_use = warm is not None and warm.alive
             loan.on_failure = lambda: None
-            await self.check(grant.devices)
+            await self._check(grant.devices)
             if warm and warm.alive and self._is_open and not loan.failure and len(states) == 1:
                 states[0].warm[warm] = (grant, trio.current_time() + WARM_S)
                 warm = None
@@ -184,8 +191,15 @@ class GpuLender:
             for state in states:
                 state.loans.remove(loan)
 
-    async def check(self, devices: Collection[int]) -> None:
-        """Read some GPUs now. Report a new fault, and then fail the loans that it has harmed."""
+    async def are_sound(self, grant: GpuGrant | UnsetType | None) -> bool:
+        """Check a running loan's GPUs now, and return whether what it has made so far counts."""
+        if not (grant and self.states):
+            return True
+        await self._check(grant.devices)
+        return not any(self.states[device].fault for device in grant.devices)
+
+    async def _check(self, devices: Collection[int]) -> None:
+        """Read some GPUs. Report a new fault, and then fail the loans that it has harmed."""
         for device in devices if self._is_open else ():
             state = self.states[device]
             fault = await self._examine(device)
@@ -203,7 +217,7 @@ class GpuLender:
         for state in states:
             state.loans.append(loan)
         await self._end_warm(grant.devices)
-        await self.check(grant.devices)
+        await self._check(grant.devices)
         if loan.failure is not None:
             raise loan.failure
         first = {device: self.states[device].reading for device in grant.devices}
@@ -219,6 +233,7 @@ class GpuLender:
         patient_until = trio.current_time() + (0.0 if state.fault else SETTLE_S)
         while True:
             reading = state.reading = await self._nvml.read(state.gpu, afresh=afresh)
+            state.energy = state.energy.after(reading)
             fault = hardware_fault(reading, state.known_errors)
             if reading.uncorrected_errors is not None:
                 state.known_errors = reading.uncorrected_errors
@@ -234,7 +249,7 @@ class GpuLender:
     async def _watch(self, device: int) -> None:
         state = self.states[device]
         while True:
-            await self.check([device])
+            await self._check([device])
             if state.fault or any(end <= trio.current_time() for _, end in state.warm.values()):
                 await self._end_warm([device])
             pauses = (

@@ -71,6 +71,20 @@ def memory_fault(gpu: Gpu, reading: GpuReading, daemon_pid: int, *, is_in_use: b
     return f"another program holds {held_mb} MiB of its memory; nvidia-smi shows which"
 
 
+class EnergyCount(NamedTuple):
+    """A sum of the increases of a GPU's energy counter, which a reload of the driver resets."""
+
+    total_j: float | None = None
+    counter_j: float | None = None
+
+    def after(self, reading: GpuReading) -> EnergyCount:
+        """Return the sum that includes one more reading."""
+        if reading.energy_j is None:
+            return self
+        added_j = 0.0 if self.counter_j is None else max(0.0, reading.energy_j - self.counter_j)
+        return EnergyCount((self.total_j or 0.0) + added_j, reading.energy_j)
+
+
 class GpuMeter:
     """Sums up the readings of one run's GPUs.
 
@@ -80,8 +94,7 @@ class GpuMeter:
     """
 
     def __init__(self, first: dict[int, GpuReading], share: float | None) -> None:
-        self._first = first
-        self._latest = dict(first)
+        self._energies = {device: EnergyCount().after(each) for device, each in first.items()}
         self._share = share
         self._memory_mb: int | None = None
         self._temperature_c: int | None = None
@@ -90,7 +103,7 @@ class GpuMeter:
 
     def add(self, device: int, reading: GpuReading, pid: int | None) -> None:
         """Count a reading from during the run or just after it, whose first process is `pid`."""
-        self._latest[device] = reading
+        self._energies[device] = self._energies[device].after(reading)
         held_mb = reading.held_by(pid)
         if held_mb is None and self._share is None:
             held_mb = reading.used_mb or None
@@ -103,17 +116,10 @@ class GpuMeter:
     def use(self) -> GpuUse:
         """Return what has been measured so far."""
         utilization = self._busy / self._samples if self._samples else None
-        gpus = len(self._first)
-        return GpuUse(gpus, self._energy_j(), self._memory_mb, utilization, self._temperature_c)
-
-    def _energy_j(self) -> float | None:
-        total_j = 0.0
-        for device, first in self._first.items():
-            last_j = self._latest[device].energy_j
-            if first.energy_j is None or last_j is None or last_j < first.energy_j:
-                return None
-            total_j += last_j - first.energy_j
-        return total_j * (self._share or 1.0)
+        gpus = len(self._energies)
+        totals = [each.total_j for each in self._energies.values() if each.total_j is not None]
+        energy_j = sum(totals) * (self._share or 1.0) if len(totals) == gpus else None
+        return GpuUse(gpus, energy_j, self._memory_mb, utilization, self._temperature_c)
 
 
 def _highest(values: Sequence[int | None]) -> int | None:
