@@ -10,7 +10,7 @@ from pathlib import Path
 
 from meshd.base.child_python import python_command
 from meshd.base.distribution import has_runtime
-from meshd.host.workers.gpus.devices import NVIDIA_ACCELERATORS
+from protocols.gpus import GPU_ACCELERATORS
 
 PROBE_S = 120.0
 """Timeout of the subprocess that probes for accelerators."""
@@ -26,7 +26,7 @@ def driver_environment() -> dict[str, str]:
 
 def usable_accelerators(offered: Iterable[str], *, has_gpu: bool) -> tuple[str, ...]:
     """Return accelerators without those that need an NVIDIA GPU, unless there is one."""
-    return tuple(name for name in offered if has_gpu or name not in NVIDIA_ACCELERATORS)
+    return tuple(name for name in offered if has_gpu or name not in GPU_ACCELERATORS)
 
 
 def serving_accelerators(offered: Iterable[str], named: Collection[str]) -> tuple[str, ...]:

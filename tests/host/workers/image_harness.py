@@ -2,8 +2,6 @@
 
 from pathlib import Path
 
-from worker_harness import WorkerHarness
-
 from meshd.core import ShardCheckpointed, ShardFinished
 from meshd.host.workers.environments import EnvironmentCache
 from meshd.host.workers.interpreters import own_interpreter
@@ -11,6 +9,7 @@ from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.pythons import NodePythons
 from protocols.jobspec import PlatformImage, RunOptions
 from tests.host.images.image_builder import Image, busybox_layer, file, layer
+from tests.host.workers.worker_harness import WorkerHarness
 
 
 class ImageHarness(WorkerHarness):

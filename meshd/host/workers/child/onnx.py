@@ -15,9 +15,9 @@ from meshd.host.workers.child import arrays, limits
 from meshd.host.workers.child.arrays import Array
 from meshd.host.workers.child.model_cache import ModelCache
 from meshd.host.workers.child.onnx_runtime import bindings, onnxruntime
-from meshd.host.workers.gpus.devices import NVIDIA_ACCELERATORS
 from protocols.errors import MeshError
 from protocols.features import best_first
+from protocols.gpus import GPU_ACCELERATORS
 from protocols.jobspec import ANY_ACCELERATOR, CPU
 
 _NPZ_BYTES_PER_ARRAY = 1024
@@ -87,7 +87,7 @@ class OnnxRunner:
         session = self._sessions.get((key, accelerators))
         if session is None:
             model = model_file()
-            if accelerators[0] in NVIDIA_ACCELERATORS:  # The shard was promised that memory.
+            if accelerators[0] in GPU_ACCELERATORS:  # The shard was promised that memory.
                 self._sessions = ModelCache()
             session = first_session(model, accelerators, threads)
             size = sum(file.stat().st_size for file in model.parent.rglob("*"))

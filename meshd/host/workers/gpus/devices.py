@@ -13,9 +13,6 @@ VISIBLE_VARIABLE = "CUDA_VISIBLE_DEVICES"
 LIBRARIES_VARIABLE = "LD_LIBRARY_PATH"
 """The environment variable with further folders in which programs find libraries."""
 
-NVIDIA_ACCELERATORS = ("cuda", "tensorrt")
-"""The execution providers of ONNX that need one of these GPUs."""
-
 SHARED_DEVICES = ("nvidiactl", "nvidia-uvm*", "dxg", "nvhost*", "nvmap", "nvgpu")
 """Patterns for the names in /dev that every GPU needs. Only WSL and Jetson have the last four."""
 

@@ -202,7 +202,8 @@ class GpuLender:
         """Read some GPUs. Report a new fault, and then fail the loans that it has harmed."""
         for device in devices if self._is_open else ():
             state = self.states[device]
-            fault = await self._examine(device)
+            is_unreadable = state.fault and state.reading.error  # It may hang, and delay others.
+            fault = "" if is_unreadable else await self._examine(device)
             if fault and not state.fault:
                 state.fault = fault
                 self.post(GpuProbed(device, fault))

@@ -7,6 +7,7 @@ milliseconds.
 import os
 import subprocess
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
@@ -55,7 +56,8 @@ class NvmlClient:
         if setting == "none" or not has_driver():
             return Inventory()
         try:
-            found, obstacles = await self._start()
+            await self._start()
+            found, obstacles = await self._ask("", Inventory, START_S)
         except OSError as error:
             return Inventory((), (str(error),))
         visible = choose_gpus(found, os.environ.get(VISIBLE_VARIABLE))
@@ -72,15 +74,14 @@ class NvmlClient:
         Args:
             afresh: Whether to start NVML again first, which it needs to find a GPU that is back.
         """
+        request = f"{gpu.number} {gpu.uuid}"
         async with self._lock:
             try:
                 if self._is_usable and not afresh:
-                    try:
-                        return await self._ask(f"{gpu.uuid}\n", GpuReading, READ_S)
-                    except BrokenPipeError:  # Somebody may have killed the helper.
-                        pass
+                    with suppress(BrokenPipeError):  # Somebody may have killed the helper.
+                        return await self._ask(request, GpuReading, READ_S)
                 await self._start()
-                return await self._ask(f"{gpu.uuid}\n", GpuReading, READ_S)
+                return await self._ask(request, GpuReading, START_S)
             except OSError as error:
                 return GpuReading(str(error))
 
@@ -90,7 +91,7 @@ class NvmlClient:
         if self._process is not None and await _end(self._process):
             self._process = None
 
-    async def _start(self) -> Inventory:
+    async def _start(self) -> None:
         await self.close()
         if self._process is not None:
             raise TimeoutError("NVML still hangs inside the driver")
@@ -101,7 +102,6 @@ class NvmlClient:
             stderr=subprocess.DEVNULL,
             start_new_session=True,
         )
-        return await self._ask("", Inventory, START_S)
 
     async def _ask[T](self, request: str, kind: type[T], within_s: float) -> T:
         """Send a request and return the reply, or raise BrokenPipeError or TimeoutError."""
@@ -110,7 +110,7 @@ class NvmlClient:
         line = b""
         with move_on_after_running(within_s):
             try:
-                await self._process.stdin.send_all(request.encode())
+                await self._process.stdin.send_all(f"{request}\n".encode())
                 while not line.endswith(b"\n") and (
                     data := await self._process.stdout.receive_some()
                 ):

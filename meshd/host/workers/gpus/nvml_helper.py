@@ -1,7 +1,7 @@
 """The helper process that keeps NVIDIA's management library (NVML) open for a daemon.
 
-It first writes its `Inventory` to stdout, as one line of JSON. It then answers each UUID on stdin
-with that GPU's reading. It only reads: it never resets a GPU or changes a setting.
+It answers each line of stdin with one line of JSON: an empty line with its `Inventory`, and a GPU's
+index and UUID with a `GpuReading`. It never resets a GPU or changes a setting.
 """
 
 import os
@@ -9,6 +9,7 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -41,57 +42,67 @@ _FATAL = (pynvml.NVML_ERROR_GPU_IS_LOST, pynvml.NVML_ERROR_RESET_REQUIRED)
 
 
 def main() -> None:
-    """List the GPUs, and then read one for each line of stdin until that is closed."""
+    """Answer each line of stdin until that is closed."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    signal.alarm(_HUNG_S)
-    handles: dict[Gpu, Any] = {}
-    obstacles: list[str] = []
-    try:
-        pynvml.nvmlInit()
-        for number in range(pynvml.nvmlDeviceGetCount()):
-            obstacles += _add_gpu(number, handles)
-    except pynvml.NVMLError as error:
-        obstacles.append(f"NVML does not start: {error}")
-    _reply((list(handles), obstacles))
-    by_uuid = {gpu.uuid: handle for gpu, handle in handles.items()}
     for line in sys.stdin:
         signal.alarm(_HUNG_S)
-        try:
-            _reply(_read(by_uuid[line.strip()]))
-        except KeyError:
-            _reply(GpuReading("; ".join(["NVML no longer finds it", *obstacles])))
-        except pynvml.NVMLError as error:
-            _reply(GpuReading(f"NVML reports: {error}"))
+        reply = _read_named(*line.split()) if line.strip() else _inventory()
+        signal.alarm(0)
+        sys.stdout.buffer.write(msgspec.json.encode(reply) + b"\n")
+        sys.stdout.buffer.flush()
 
 
-def _reply(message: object) -> None:
-    signal.alarm(0)
-    sys.stdout.buffer.write(msgspec.json.encode(message) + b"\n")
-    sys.stdout.buffer.flush()
-
-
-def _add_gpu(number: int, handles: dict[Gpu, Any]) -> list[str]:
-    """Add a GPU to `handles`, or return why it cannot be used."""
+def _inventory() -> tuple[list[Gpu], list[str]]:
+    """Return the GPUs that can be used, and the reasons for which others cannot."""
     try:
-        handle = pynvml.nvmlDeviceGetHandleByIndex(number)
-        if (_optional(pynvml.nvmlDeviceGetMigMode, handle) or [0])[0]:
-            return [f"GPU {number} is divided by MIG, which meshd does not support"]
-        memory = _memory(handle)
-        minor = _optional(pynvml.nvmlDeviceGetMinorNumber, handle)
-        lists = _optional(pynvml.nvmlDeviceGetComputeRunningProcesses, handle) is not None
-        gpu = Gpu(
-            number,
-            pynvml.nvmlDeviceGetUUID(handle),
-            pynvml.nvmlDeviceGetName(handle),
-            (memory or psutil.virtual_memory()).total >> 20,  # A Jetson uses the machine's.
-            "" if minor is None else f"nvidia{minor}",
-            _library_folder(),
-            lists and Path("/proc/self/ns/pid").stat().st_ino == _FIRST_PID_NAMESPACE,
-        )
+        pynvml.nvmlInit()
+        count = pynvml.nvmlDeviceGetCount()
     except pynvml.NVMLError as error:
-        return [f"NVML cannot read GPU {number}: {error}"]
-    handles[gpu] = handle
-    return []
+        return [], [f"NVML does not start: {error}"]
+    gpus = []
+    obstacles = []
+    for number in range(count):
+        try:
+            handle = pynvml.nvmlDeviceGetHandleByIndex(number)
+            if (_optional(pynvml.nvmlDeviceGetMigMode, handle) or [0])[0]:
+                obstacles.append(f"GPU {number} is divided by MIG, which meshd does not support")
+            else:
+                gpus.append(_describe(number, handle))
+        except pynvml.NVMLError as error:
+            obstacles.append(f"NVML cannot read GPU {number}: {error}")
+    return gpus, obstacles
+
+
+def _describe(number: int, handle: Any) -> Gpu:
+    minor = _optional(pynvml.nvmlDeviceGetMinorNumber, handle)
+    lists = _optional(pynvml.nvmlDeviceGetComputeRunningProcesses, handle) is not None
+    return Gpu(
+        number,
+        pynvml.nvmlDeviceGetUUID(handle),
+        pynvml.nvmlDeviceGetName(handle),
+        (_memory(handle) or psutil.virtual_memory()).total >> 20,  # A Jetson uses the machine's.
+        "" if minor is None else f"nvidia{minor}",
+        _library_folder(),
+        lists and Path("/proc/self/ns/pid").stat().st_ino == _FIRST_PID_NAMESPACE,
+    )
+
+
+def _read_named(number: str, uuid: str) -> GpuReading:
+    try:
+        return _read(_handle(int(number), uuid))
+    except pynvml.NVMLError as error:
+        return GpuReading(f"NVML reports: {error}")
+
+
+@cache
+def _handle(number: int, uuid: str) -> Any:
+    """Open one GPU, without touching the others, which may hang. Its index may have changed."""
+    pynvml.nvmlInit()
+    with suppress(pynvml.NVMLError_InvalidArgument):
+        handle = pynvml.nvmlDeviceGetHandleByIndex(number)
+        if pynvml.nvmlDeviceGetUUID(handle) == uuid:
+            return handle
+    return pynvml.nvmlDeviceGetHandleByUUID(uuid)
 
 
 def _library_folder() -> str:
