@@ -61,6 +61,9 @@ Build: TypeAlias = Callable[[Path, Reserve], Awaitable[int]]
 Verify: TypeAlias = Callable[[], Awaitable[None]]
 """Verifies the blobs from which an entry is about to be built, or raises MeshError."""
 
+VerifyWheels: TypeAlias = Callable[[Iterable[Cid]], Awaitable[None]]
+"""Verifies the blobs of the wheels that are about to be installed, or raises MeshError."""
+
 Report: TypeAlias = Callable[[str], None]
 """Adds a line of progress to the log of the command that waits for an entry."""
 
@@ -78,6 +81,9 @@ BYTECODE_S_MAX = 600
 
 SCRUB_SHARE = 0.02
 """Largest share of time that is spent on verifying the files of one entry before its uses."""
+
+_REPORTED_SCRUB_BYTES = 1 << 30
+"""Size of the layers from which a command is told that it waits for their verification."""
 
 _REPLACED_ENTRIES = 256
 """Number of entries that the cache remembers after it has turned them into others."""
@@ -137,17 +143,17 @@ class EnvironmentCache:
         self,
         python: Interpreter,
         wheels: Mapping[Cid, Path],
-        verify: Verify | None = None,
+        verify: VerifyWheels | None = None,
         report: Report = lambda line: None,
     ) -> AsyncIterator[Path]:
         """Hold the virtual environment that has these wheels, and its layers, as `holding` does.
 
         Args:
-            report: Receives a line of progress before each layer that must be built.
+            report: Receives a line of progress before each step that takes long.
         """
         base = [python.version, python.base_program]
         large = {cid: ["layer", *base, cid] for cid in sorted(wheels) if _is_large(wheels[cid])}
-        small = [path for cid, path in wheels.items() if cid not in large]
+        small = {cid: path for cid, path in wheels.items() if cid not in large}
         mark = _mark_of(wheels)
 
         async def build_layer(number: int, wheel: Path, target: Path, reserve: Reserve) -> int:
@@ -160,15 +166,24 @@ class EnvironmentCache:
         async with AsyncExitStack() as held:
             for identity in large.values():  # Building one layer must not evict the next.
                 held.enter_context(self._in_use(_key_of(identity)))
+            if (due := sum(map(self._due_bytes, large.values()))) >= _REPORTED_SCRUB_BYTES:
+                report(f"meshd: verifying {due >> 20:,} MiB of installed wheels\n")
             layers = []
             for number, (cid, identity) in enumerate(large.items(), 1):
                 build = partial(build_layer, number, wheels[cid])
-                layer = self.holding(_NOUN, identity, build, verify, mark, among=len(large))
+                check = partial(verify, [cid]) if verify else None
+                layer = self.holding(_NOUN, identity, build, check, mark, among=len(large))
                 layers.append(await held.enter_async_context(layer))
             identity = ["uv", *base, *sorted(wheels), *(layer.name for layer in layers)]
-            build = partial(_build_environment, python, small)
-            async with self.holding(_NOUN, identity, build, verify, mark, layers) as folder:
+            build = partial(_build_environment, python, list(small.values()))
+            check = partial(verify, small) if verify else None
+            async with self.holding(_NOUN, identity, build, check, mark, layers) as folder:
                 yield folder
+
+    def _due_bytes(self, identity: Sequence[str]) -> int:
+        """Return the size of an entry if its next use must verify it, and otherwise 0."""
+        key = _key_of(identity)
+        return _usage(self.folder / key)[1] if time.monotonic() >= self._scrub_at.get(key, 0) else 0
 
     def keep_for_residents(self, environments: Iterable[Iterable[Cid]]) -> None:
         """Set the environments that resident programs need, each given by its wheels.

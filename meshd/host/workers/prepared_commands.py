@@ -8,10 +8,11 @@ from typing import NamedTuple
 import trio
 
 from meshd.core import RunShard
-from meshd.host.workers.environments import Verify
+from meshd.host.workers.environments import Report
 from meshd.host.workers.image_options import with_image_options
 from meshd.host.workers.node_images import unpacked_image
 from meshd.host.workers.pythons import NodePythons
+from meshd.host.workers.run_blobs import RunBlobs
 from meshd.host.workers.sandbox.image_root import ImageRoot
 from protocols.types import Cid
 
@@ -29,17 +30,21 @@ class PreparedCommand(NamedTuple):
 
 @asynccontextmanager
 async def prepared_command(
-    shard: RunShard, files: Mapping[Cid, str], pythons: NodePythons, verify: Verify
+    shard: RunShard,
+    files: Mapping[Cid, str],
+    pythons: NodePythons,
+    blobs: RunBlobs,
+    report: Report,
 ) -> AsyncIterator[PreparedCommand]:
     """Build what the cache lacks for a command, and keep it from eviction during the block."""
     if shard.options.image:
-        async with unpacked_image(pythons.environments, shard, files, verify) as tree:
+        async with unpacked_image(pythons.environments, shard, files, blobs.verify_all) as tree:
             shard, root, note = await trio.to_thread.run_sync(
                 with_image_options, shard, files, tree
             )
             yield PreparedCommand(shard, image=root, note=note)
     elif shard.options.python:
-        async with pythons.prepared(shard, files, verify) as (shard, exposed):
+        async with pythons.prepared(shard, files, blobs.verify, report) as (shard, exposed):
             yield PreparedCommand(shard, exposed)
     else:
         yield PreparedCommand(shard)

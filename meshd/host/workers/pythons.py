@@ -7,7 +7,7 @@ from pathlib import Path
 
 from meshd.base.python_version import python_platform, python_version
 from meshd.core import RunShard
-from meshd.host.workers.environments import EnvironmentCache, Verify
+from meshd.host.workers.environments import EnvironmentCache, Report, VerifyWheels
 from meshd.host.workers.interpreters import Interpreter
 from protocols.errors import MeshError
 from protocols.platforms import ANY_PYTHON, best_platform
@@ -23,7 +23,7 @@ class NodePythons:
 
     @asynccontextmanager
     async def prepared(
-        self, shard: RunShard, files: Mapping[Cid, str], verify: Verify | None = None
+        self, shard: RunShard, files: Mapping[Cid, str], verify: VerifyWheels, report: Report
     ) -> AsyncIterator[tuple[RunShard, tuple[Path, ...]]]:
         """Yield the shard with the path of its Python, and the folders that it needs to read.
 
@@ -32,6 +32,7 @@ class NodePythons:
                 fit every version, it gets the daemon's.
             files: The path of each of the shard's blobs.
             verify: Verifies the wheels, if an environment must be built from them.
+            report: Receives the progress of such a build.
 
         Raises:
             MeshError: "command-failed" if the node lacks that version, or an error of
@@ -51,7 +52,7 @@ class NodePythons:
         if platform is None:
             raise MeshError("environment-failed", f"the job has no wheels for {python_platform()}")
         wheels = {cid: Path(files[cid]) for cid in options.environments[platform]}
-        async with self.environments.using(python, wheels, verify) as folder:
+        async with self.environments.using(python, wheels, verify, report) as folder:
             yield _run_by(shard, str(folder / "bin" / "python")), (*python.folders, folder)
 
 

@@ -158,7 +158,7 @@ class ResidentProcess:
         paths = dict(zip(cids, map(str, held.enter_context(host.blobs.using(*cids))), strict=True))
         blobs = RunBlobs(host.blobs, shard)
         await blobs.verify_direct()
-        prepared = prepared_command(shard, paths, host.pythons, blobs.verify_all)
+        prepared = prepared_command(shard, paths, host.pythons, blobs, log.add)
         command = await held.enter_async_context(prepared)
         log.add(command.note)
         scratch = held.enter_context(scratch_folder("resident", host.pool.folder))

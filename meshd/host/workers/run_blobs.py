@@ -49,12 +49,12 @@ class RunBlobs:
         return [cid for cid in dict.fromkeys((*wholes, *parts)) if cid in given]
 
     async def verify_direct(self) -> None:
-        await self._verify(self.direct)
+        await self.verify(self.direct)
 
     async def verify_all(self) -> None:
-        await self._verify(self._shard.cids)
+        await self.verify(self._shard.cids)
 
-    async def _verify(self, cids: Iterable[Cid]) -> None:
+    async def verify(self, cids: Iterable[Cid]) -> None:
         names = [cid for cid in dict.fromkeys(cids) if cid not in self._verified]
         if sum(self._store.size(cid) or 0 for cid in names) <= PUSHED_BYTES_MAX:
             self._store.check(names)  # This costs less than a thread does.

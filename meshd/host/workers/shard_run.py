@@ -245,7 +245,7 @@ class ShardRun:
             with trio.CancelScope() as self.scope:
                 if not self._interruption:
                     command = await in_use.enter_async_context(
-                        prepared_command(self.shard, task.files, self.pythons, blobs.verify_all)
+                        prepared_command(self.shard, task.files, self.pythons, blobs, self._log)
                     )
                     self._log(command.note)
             if self._interruption:
