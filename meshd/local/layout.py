@@ -12,7 +12,7 @@ from msgspec import Meta
 
 from meshd.base.intake.documents import DocumentError, ParsedDocument, parse_toml
 from meshd.base.intake.key_faults import SYNONYMS, TYPO_LIKENESS, dotted
-from meshd.base.mesh_tables import Cable, Hardware, daemon_settings
+from meshd.base.mesh_tables import MODELLED_KEYS, Cable, Hardware, daemon_settings
 from meshd.base.names import fold, matching_nodes, nearest, not_found
 from meshd.base.units import parse_duration
 from meshd.host.adapters.clock import format_epoch
@@ -180,6 +180,9 @@ def read_layout(path: Path, warn: Callable[[str], None]) -> LocalLayout:
             document = replace(document, data=document.data | {"members": list(sites)})
             document = _part_for(document, _Tables, Hardware)
         tables = document.convert(_Tables)
+        for path in _modelled_keys(tables):
+            message = f"a local mesh does not act on `{path}`, since only a simulation invents GPUs"
+            warn(document.located(document.line(path), message))
         faults: list[KeyFault] = []
         _check_members(tables, faults)
         _check_cables(tables, faults)
@@ -188,6 +191,13 @@ def read_layout(path: Path, warn: Callable[[str], None]) -> LocalLayout:
     except DocumentError as error:
         raise InputError("bad-scenario", str(error)) from None
     return LocalLayout(tables.members, tables.cables, settings, clock=clock)
+
+
+def _modelled_keys(tables: _Tables) -> list[str]:
+    """Return the paths of the keys of hardware that are set, and that only a simulation uses."""
+    hardware = {f"hardware[{index}]": table for index, table in enumerate(tables.hardware)}
+    named = {"node": tables.node, **hardware}.items()
+    return [f"{at}.{key}" for at, table in named for key in MODELLED_KEYS if getattr(table, key)]
 
 
 def _read_fleet(

@@ -51,7 +51,7 @@ def home(installed: ImitatedGpus, tmp_path_factory: pytest.TempPathFactory) -> I
 
 
 def gpu_metric(home: Path, name: str) -> list[float]:
-    lines = Client(home).text("/metrics").splitlines()
+    lines = Client(home).request("GET", "/metrics", None).decode().splitlines()
     return [float(line.split()[-1]) for line in lines if line.startswith(f"meshd_gpu_{name}{{")]
 
 
@@ -69,7 +69,7 @@ def test_a_resident_program_and_an_executor_each_get_one_gpu(machine, home) -> N
         uuid = executor.submit(take).result()
     (other,) = set(machine.uuids) - {uuid}
     patience.until(lambda: other in str(mesh.resident_logs("holder")), WITHIN_S)
-    with mesh.executor(1) as executor, pytest.raises(SystemExit, match=r"executor\(gpus=1\)"):
+    with mesh.executor(1) as executor, pytest.raises(OSError, match=r"executor\(gpus=1\)"):
         executor.submit(take).result()
     mesh.stop_resident("holder")
     patience.until(lambda: gpu_metric(home, "memory_used_bytes") == [0, 0], WITHIN_S)
@@ -82,7 +82,7 @@ def test_a_resident_program_and_an_executor_each_get_one_gpu(machine, home) -> N
 def test_a_job_moves_off_a_lost_gpu_without_a_retry_and_doctor_names_it(machine, home) -> None:
     mesh = Mesh(home)
     machine.set(0, "lost")
-    job = Job(command=list(hold()), shards=2, gpus=1, retries=0)
+    job = Job(command=list(hold()), shards=2, limits={"gpus": 1}, retries=0)
     assert mesh.result(mesh.wait(mesh.submit(job))["id"]) == [f"{machine.uuids[1]}\n".encode()] * 2
     assert gpu_metric(home, "healthy") == [0, 1]
     machine.set(1, "anonymous")
@@ -90,6 +90,8 @@ def test_a_job_moves_off_a_lost_gpu_without_a_retry_and_doctor_names_it(machine,
     found = {each["what"]: each["found"] for each in json.loads(doctor.stdout)}
     assert "cannot read GPU 0" in found["gpu"] and "nothing enforces" in found["gpu memory"]
     assert found["gpu 1"].endswith(f"{machine.uuids[1]}; CUDA starts with --sandbox strict")
+    machine.repair()
+    patience.until(lambda: gpu_metric(home, "healthy") == [1, 1], WITHIN_S)
 
 
 def test_a_unit_hides_no_device_and_keeps_the_choice_of_gpus(machine, tmp_path) -> None:
@@ -133,7 +135,7 @@ def test_no_gpu_is_lent_twice_or_lost_among_cancellations_and_kills(
     def submit(seconds: float, **gpus: int) -> str:
         sizes = (half_mb, half_mb) if "gpu_memory_mb" in gpus else (0, MEMORY_MB)
         command = [sys.executable, "-IS", "-c", TAKE, *map(str, (*sizes, seconds, log))]
-        return mesh.submit(Job(command=command, shards=2, memory_mb=64, **gpus))
+        return mesh.submit(Job(command=command, shards=2, limits={"memory_mb": 64, **gpus}))
 
     pid = machine.up(home, *flags)["pid"]
     try:
@@ -151,7 +153,7 @@ def test_no_gpu_is_lent_twice_or_lost_among_cancellations_and_kills(
                 with suppress(MeshError):  # It has ended.
                     mesh.cancel(kept.pop(rng.randrange(-min(3, len(kept)), 0)))
         kept.append(submit(0, gpus=2))
-        assert {mesh.wait(job)["status"] for job in kept} == {"complete"}
+        assert {mesh.wait(job)["status"] for job in kept} == {"completed"}
         assert set(log.read_text().splitlines()) == {"1", "2"}
         assert gpu_metric(home, "healthy") == [1, 1]
     finally:
