@@ -23,6 +23,8 @@ IN_CI = (
     "cancellation-not-persisted",
     "contact-end-late",
     "dial-once",
+    "gpu-lent-twice",
+    "gpu-never-probed",
     "letters-not-restored",
     "outcome-lost",
     "resident-exit-not-awaited",
