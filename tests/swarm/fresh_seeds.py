@@ -42,17 +42,17 @@ def _range(start: int, stop: int) -> range:
 _CLUSTER_RESTORES = CLUSTER_FIRST_SEED + RESTORES_FIRST_SEED
 
 KINDS = (
-    Kind("plain", _range(0, RESTORES_FIRST_SEED), 1 / 12),
-    Kind("restores", _range(RESTORES_FIRST_SEED, CLUSTER_FIRST_SEED), 1 / 12),
-    Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 3 / 10),
-    Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 3 / 10),
+    Kind("plain", _range(0, RESTORES_FIRST_SEED), 1 / 16),
+    Kind("restores", _range(RESTORES_FIRST_SEED, CLUSTER_FIRST_SEED), 1 / 16),
+    Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 1 / 3),
+    Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 1 / 3),
     Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 20),
     Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 30),
     Kind("lost disks", _range(LOST_DISK_SEEDS.start, LOST_DISK_SEEDS.stop), 1 / 60),
     Kind("silences", _range(SILENCE_SEEDS.start, SILENCE_SEEDS.stop), 1 / 60),
     Kind("ledgers", _range(LEDGER_SEEDS.start, LEDGER_SEEDS.stop), 1 / 30),
     Kind("absences", _range(ABSENCE_SEEDS.start, ABSENCE_SEEDS.stop), 1 / 60),
-    Kind("GPUs", _range(GPU_SEEDS.start, GPU_SEEDS.stop), 1 / 15),
+    Kind("GPUs", _range(GPU_SEEDS.start, GPU_SEEDS.stop), 1 / 24),
 )
 
 
