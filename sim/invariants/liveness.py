@@ -22,6 +22,7 @@ from meshd.node.node import Node
 from meshd.orbits.contacts.plan import Contact
 from meshd.scheduler.jobs.states import JobStatus, JobView
 from protocols.features import COMMIT, FILES, MODEL, SERVICES
+from protocols.gpus import GPUS
 from protocols.letter import STREAM_PASSED
 from protocols.record import Beacon, LinkState, Presence, Statement, kind_of
 from protocols.types import MICROSECOND, SECOND, Duration, Instant, NodeId, PacketId
@@ -297,16 +298,18 @@ def _is_current(known: Member, host: Host, lately: Instant) -> bool:
     """Return whether a record has a host's presence, with the features that it has added itself.
 
     A model's controller changes with every gap between contacts, and a node adds `FILES` with its
-    first file. A guardian advertises its services, a slow disk its commit time, and a renewal
-    changes a certificate. Changes since `lately` need not have spread yet.
+    first file. A guardian advertises its services, a slow disk its commit time, a sick GPU is
+    withdrawn, and a renewal changes a certificate. Changes since `lately` need not have spread
+    yet.
     """
     own = host.running.cluster.directory.members[host.id]
     settled = own if own.issued_at < lately else known
     presence = known.presence
     features = settled.presence.features
-    prefixes = (MODEL, SERVICES, COMMIT)
+    prefixes = (MODEL, SERVICES, COMMIT, GPUS)
     added = (each for each in features if each.startswith(prefixes) or each == FILES)
-    has_features = set(presence.features) == {*host.presence.features, *added}
+    fixed = (each for each in host.presence.features if not each.startswith(GPUS))
+    has_features = set(presence.features) == {*fixed, *added}
     expected = replace(host.presence, features=presence.features)
     if expected.certificate:
         expected = replace(expected, certificate=settled.presence.certificate)
