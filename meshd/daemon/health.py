@@ -59,6 +59,8 @@ ADVICE = {
     "file-refused": f"publish the file again once there is room: {_MAKE_ROOM}",
     "file-unpublished": "check the file's name, size and permissions in the watched folder",
     "files-full": _MAKE_ROOM,
+    "gpu-shortage": "end the program that holds the GPU, or check it with nvidia-smi; the node "
+    "offers it again by itself once it works",
     "mailbox-full": "start the application that reads the port",
     "memory-shortage": "let jobs declare their memory with --memory, and look for a program that "
     "leaks it; the node takes more work again by itself",

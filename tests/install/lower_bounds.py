@@ -37,7 +37,7 @@ SMOKE_TESTS = {
     "tests/daemon/api/test_control.py": "msgspec starlette",
     "tests/host/adapters/test_packet_cipher.py": "cryptography",
     "tests/host/dependencies/test_environments.py": "packaging uv",
-    "tests/host/gpus/test_gpu_lender.py": "nvidia-ml-py",
+    "tests/host/gpus/test_device_lender.py": "nvidia-ml-py",
     "tests/host/jobfiles/test_inputs_and_files.py": "protobuf",
     "tests/host/workers/test_wasm.py": "wasmtime",
     "tests/orbits/contacts/test_obstructions.py": "numpy pillow",

@@ -12,7 +12,7 @@ from meshd.host.adapters.blob_files import hash_file
 from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.control_groups import kernel_counts
 from meshd.host.workers.child.run_folder import RunFolder
-from meshd.host.workers.gpus.lender import GpuLender
+from meshd.host.workers.gpus.lender import DeviceLender
 from meshd.host.workers.sandbox.beneath import open_beneath
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid
@@ -38,9 +38,9 @@ class CheckpointWatcher:
         blobs: BlobStore,
         post: Callable[[Event], None],
         begun: float,
-        gpus: GpuLender | None = None,
+        gpus: DeviceLender | None = None,
     ) -> None:
-        self._gpus = gpus or GpuLender()
+        self._gpus = gpus or DeviceLender()
         self._shard = shard
         self._blobs = blobs
         self._post = post

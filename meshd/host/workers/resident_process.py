@@ -19,7 +19,7 @@ from meshd.host.adapters.blob_store import BlobStore
 from meshd.host.adapters.disk_space import free_bytes
 from meshd.host.workers.child.passing_errors import shortage_in
 from meshd.host.workers.child.watch import folder_use
-from meshd.host.workers.gpus.lender import GpuLender, GpuLoan
+from meshd.host.workers.gpus.lender import DeviceLender, DeviceLoan
 from meshd.host.workers.pipe import LISTENING, STARTED, Assignment, ResidentFiles
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.prepared_commands import prepared_command
@@ -48,7 +48,7 @@ class ResidentHost:
     pythons: NodePythons
     post: Callable[[Event], None]
     node_name: str
-    gpus: GpuLender = field(default_factory=GpuLender)
+    gpus: DeviceLender = field(default_factory=DeviceLender)
 
 
 class ResidentProcess:
@@ -61,7 +61,7 @@ class ResidentProcess:
         self._until_stop = trio.CancelScope()
         self._worker: WorkerProcess | None = None
         """The worker, once it has been sent the command."""
-        self._loan = GpuLoan()
+        self._loan = DeviceLoan()
         self._cpu_s = 0.0
         self.code = ""
         """The code of an end that is not the program's own doing, or "" if there has been none."""

@@ -29,7 +29,7 @@ from meshd.host.workers.child.limits import out_of_memory
 from meshd.host.workers.child.passing_errors import shortage_in
 from meshd.host.workers.child.run_folder import text_end
 from meshd.host.workers.compiled_modules import CompiledModules
-from meshd.host.workers.gpus.lender import GpuLender, GpuLoan
+from meshd.host.workers.gpus.lender import DeviceLender, DeviceLoan
 from meshd.host.workers.host_network import HostNetwork, NetworkUser
 from meshd.host.workers.output_files import store_outputs
 from meshd.host.workers.pipe import LISTENING, NOT_LOADED, UNLOADABLE, Assignment
@@ -86,7 +86,7 @@ class ShardRun:
     finish: Callable[[ShardFinished], None]
     network: HostNetwork
     batches: RunBatches
-    gpus: GpuLender
+    gpus: DeviceLender
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
     has_live_logs: bool = True
@@ -110,7 +110,7 @@ class ShardRun:
     """The end of the stderr of a service's turn, once its program has ended."""
     peak_bytes: int | UnsetType = UNSET
     """The most that a model or a module was seen to hold, or UNSET before its first sample."""
-    loan: GpuLoan | None = None
+    loan: DeviceLoan | None = None
     """The loan of the run's GPUs, once they have passed their check."""
 
     def tail(self) -> str:

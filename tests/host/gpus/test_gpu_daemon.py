@@ -83,7 +83,7 @@ def test_a_job_moves_off_a_lost_gpu_without_a_retry_and_doctor_names_it(machine,
     mesh = Mesh(home)
     machine.set(0, "lost")
     job = Job(command=list(hold()), shards=2, limits={"gpus": 1}, retries=0)
-    assert mesh.result(mesh.wait(mesh.submit(job))["id"]) == [f"{machine.uuids[1]}\n".encode()] * 2
+    assert mesh.run(job) == [f"{machine.uuids[1]}\n".encode()] * 2
     assert gpu_metric(home, "healthy") == [0, 1]
     machine.set(1, "anonymous")
     doctor = machine.run(sys.executable, "-m", "meshd.cli", "doctor", "--json", "--home", home)

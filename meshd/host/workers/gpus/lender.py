@@ -45,7 +45,7 @@ WARM_S = 300.0
 
 
 @dataclass(slots=True, eq=False)
-class GpuLoan:
+class DeviceLoan:
     """One run's use of its GPUs. The loan of a run without a grant has none, and never fails."""
 
     grant: GpuGrant = field(default_factory=lambda: GpuGrant(()))
@@ -93,7 +93,7 @@ class GpuState:
     energy: EnergyCount = field(default_factory=EnergyCount)
     known_errors: int | None = None
     """The latest count of uncorrected errors."""
-    loans: list[GpuLoan] = field(default_factory=list)
+    loans: list[DeviceLoan] = field(default_factory=list)
     warm: dict[WorkerProcess, tuple[GpuGrant, float]] = field(default_factory=dict)
     """The idle workers for ONNX, each with its last grant and the time at which it is ended."""
     wakeup: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -105,7 +105,7 @@ class GpuState:
         return bool(self.warm) or any(loan.is_in_use for loan in self.loans)
 
 
-class GpuLender:
+class DeviceLender:
     """The GPUs of one daemon, by their indexes in `WorkPolicy.gpus`. It has none until `opened`."""
 
     def __init__(self) -> None:
@@ -156,7 +156,7 @@ class GpuLender:
     @asynccontextmanager
     async def lend(
         self, grant: GpuGrant | UnsetType | None, warm: WorkerProcess | None = None
-    ) -> AsyncIterator[GpuLoan]:
+    ) -> AsyncIterator[DeviceLoan]:
         """Check the GPUs of a grant, watch them during the block, and check them again after it.
 
         The block gives `loan.gpus` to its worker's sandbox and environment, and sets `loan.pid` and
@@ -171,10 +171,10 @@ class GpuLender:
             MeshError: "gpu-shortage" if a GPU is faulty before the block.
         """
         if grant is None or grant is UNSET:
-            yield GpuLoan()
+            yield DeviceLoan()
             return
         states = [self.states[device] for device in grant.devices]
-        loan = GpuLoan(grant, tuple(state.gpu for state in states))
+        loan = DeviceLoan(grant, tuple(state.gpu for state in states))
         loan.is_in_use = warm is not None and warm.alive
         try:
             await self._begin(loan, states)
@@ -212,7 +212,7 @@ class GpuLender:
                     MeshError(GPU_SHORTAGE, f"GPU {state.gpu.number} is faulty: {state.fault}")
                 )
 
-    async def _begin(self, loan: GpuLoan, states: list[GpuState]) -> None:
+    async def _begin(self, loan: DeviceLoan, states: list[GpuState]) -> None:
         """Register a loan, free and check its GPUs, and start its meter."""
         grant = loan.grant
         for state in states:
@@ -265,7 +265,7 @@ class GpuLender:
                 await warm.popitem()[0].kill()
 
 
-def _measure(loan: GpuLoan, device: int, reading: GpuReading) -> None:
+def _measure(loan: DeviceLoan, device: int, reading: GpuReading) -> None:
     """Add a reading to a loan that has begun, and fail it if it exceeds its part of the GPU."""
     if loan.meter is None:
         return

@@ -16,7 +16,7 @@ from meshd.core import GpuProbed
 from meshd.core.gpus import GpuGrant
 from meshd.host.workers import checkpoint_watcher
 from meshd.host.workers.gpus import devices, lender, nvml
-from meshd.host.workers.gpus.lender import GpuLender
+from meshd.host.workers.gpus.lender import DeviceLender
 from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox import policy
 from meshd.host.workers.sandbox.policy import Sandbox
@@ -50,7 +50,7 @@ def _patched(machine: ImitatedGpus, monkeypatch: pytest.MonkeyPatch) -> None:
 class GpuHarness(ImageHarness):
     """A harness whose runs can have GPUs, and which records the reports on them."""
 
-    def __init__(self, pool: WorkerPool, folder: Path, gpus: GpuLender) -> None:
+    def __init__(self, pool: WorkerPool, folder: Path, gpus: DeviceLender) -> None:
         super().__init__(pool, folder)
         self.gpus = self.workers.gpus = gpus
         self.probed: list[GpuProbed] = []
@@ -72,7 +72,7 @@ class GpuHarness(ImageHarness):
 
 @asynccontextmanager
 async def lending(folder: Path, level="off", *shares: str) -> AsyncIterator[GpuHarness]:
-    gpus = GpuLender()
+    gpus = DeviceLender()
     async with gpus.opened("all"), trio.open_nursery() as nursery:
         pool = WorkerPool(3, sandbox=Sandbox(level, shares))
         await nursery.start(pool.run)
