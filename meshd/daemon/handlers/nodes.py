@@ -26,6 +26,7 @@ from meshd.daemon.api.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.gpus import gpu_statuses
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.health import problem_groups, problems_by_node
 from meshd.daemon.problems import problems_of, store_problem
@@ -110,6 +111,7 @@ class NodesApi:
             **self._memory_sizes(),
             kinds=list(node.config.work.kinds),
             sandbox=sandbox_status(context.sandbox),
+            gpus=gpu_statuses(context.gpus.states),
             accepts_remote_jobs=context.config.accepts_remote_jobs,
             **self._work_counts(),
             held_packets=len(node.forwarder.view()),

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.daemon.api.schema.base import Request
+from meshd.daemon.api.schema.gpus import GpuStatus
 from meshd.daemon.api.schema.health import ProblemGroup
 from meshd.daemon.api.schema.links import DownLink
 
@@ -335,6 +336,8 @@ class DaemonStatus(DaemonIdentity):
     """The problems of other nodes, with one group for each kind, the most common first."""
     restored: RestoreRecord | None = None
     """The latest restore of this node's home, or null if it was never restored."""
+    gpus: list[GpuStatus] = []
+    """The GPUs that this node offers, including those that it has withdrawn."""
 
 
 class DrainAnswer(msgspec.Struct):
