@@ -27,6 +27,7 @@ COLOURS: Mapping[str, str] = {
     LateCause.UPLINK: SERIES[0],
     LateCause.LASERS: SERIES[7],
     LateCause.SLOTS: SERIES[1],
+    LateCause.GPUS: SERIES[2],
     LateCause.POWER: SERIES[5],
     LateCause.HEAT: SERIES[4],
     LateCause.DOWNLINK: SERIES[6],
@@ -70,9 +71,9 @@ def late_plot(
         draw_timeline(stack[-1], clock, outcome)
 
     caption = (
-        "Each late job has one cause, and the resource behind it has the same colour. Slots are "
-        "those of the nodes that ran a shard. Each kind of link shows its fullest direction, and "
-        f"0 where that is below {RECORDED_SHARE_MIN:.0%}."
+        "Each late job has one cause, and the resource behind it has the same colour. Slots and "
+        "GPUs are those of the nodes that ran a shard. Each kind of link shows its fullest "
+        f"direction, and 0 where that is below {RECORDED_SHARE_MIN:.0%}."
     )
     size = FigureSize(9.6, 1.3 * sum(heights) + 0.5)
     return [Plot(LATE, "Why jobs were late", caption, paint, size, wide=True)]
@@ -89,24 +90,28 @@ def use_panels(
         return [Use(cause, label, [each.at for each in samples], values)] if samples else []
 
     return {
-        "Slots in use, %": _slot_use(outcome, edges),
+        "Slots in use, %": _room_use(outcome, edges, LateCause.SLOTS),
+        "GPUs in use, %": _room_use(outcome, edges, LateCause.GPUS),
         "Utilisation of links, %": _link_use(outcome, series, chart),
         "Battery charge, %": sampled("charge_share_least", LateCause.POWER, "emptiest", 100),
         "Temperature, °C": sampled("temperature_c_most", LateCause.HEAT, "hottest"),
     }
 
 
-def _slot_use(outcome: Outcome, edges: Sequence[Instant]) -> list[Use]:
-    slots = sum({run.node: run.node_slots for run in outcome.runs}.values())
-    if not slots:
+def _room_use(outcome: Outcome, edges: Sequence[Instant], cause: LateCause) -> list[Use]:
+    """Return the share of the slots or of the GPUs that shards have used."""
+    is_gpus = cause is LateCause.GPUS
+    sizes = {run.node: run.node_gpus if is_gpus else run.node_slots for run in outcome.runs}
+    total = sum(sizes.values())
+    if not total:
         return []
     begins = np.array([run.started_at - outcome.start for run in outcome.runs], float)
     ends = np.array([(run.ended_at or outcome.finish) - outcome.start for run in outcome.runs])
-    widths = np.array([run.slots for run in outcome.runs])
+    widths = np.array([run.gpus if is_gpus else run.slots for run in outcome.runs])
     offsets = [edge - outcome.start for edge in edges]
     worked = [widths @ (np.clip(at, begins, ends) - begins) for at in offsets]
-    shares = 100 * np.diff(worked, prepend=0) / np.maximum(1, np.diff(offsets, prepend=0)) / slots
-    return [Use(LateCause.SLOTS, f"of {slots:,} slots", edges, shares.tolist())]
+    shares = 100 * np.diff(worked, prepend=0) / np.maximum(1, np.diff(offsets, prepend=0)) / total
+    return [Use(cause, f"of {total:,} {'GPUs' if is_gpus else 'slots'}", edges, shares.tolist())]
 
 
 def _link_use(outcome: Outcome, series: SampleSeries, chart: MapData) -> list[Use]:

@@ -22,6 +22,7 @@ class LateCause(StrEnum):
     UPLINK = "uplink"
     LASERS = "lasers"
     SLOTS = "slots"
+    GPUS = "gpus"
     POWER = "power"
     HEAT = "heat"
     DOWNLINK = "downlink"
@@ -34,6 +35,7 @@ MEANINGS: Mapping[str, str] = {
     LateCause.UPLINK: "waited for its inputs to reach the node that was to run it",
     LateCause.LASERS: "waited for its inputs or results to cross a link between satellites",
     LateCause.SLOTS: "waited for a free slot",
+    LateCause.GPUS: "waited for a free and healthy GPU",
     LateCause.POWER: "waited for a battery to charge",
     LateCause.HEAT: "was slowed or held up by a hot spacecraft",
     LateCause.DOWNLINK: "waited for its results to reach its sink",

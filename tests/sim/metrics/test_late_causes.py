@@ -17,6 +17,9 @@ contacts = [{{ between = ["g", "r"], rate_bps = 1e9 }}, {{ between = ["r", "s"],
 INPUTS = "input_bytes = 2_000_000"
 RESULTS = "output_bytes = 2_000_000"
 TWO_SLOTS = "node = { slots = 2 }\n"
+ONE_GPU = "node.slots = 4\nnode.gpus = 1\n"
+SICK_GPU = 'timeline = [{ do = "fail-gpu", nodes = "s" }]\n'
+RESIDENT = 'timeline = [{ do = "start-resident", at = "2s", from = "g", on = "s", gpus = 1 }]\n'
 
 
 def contact(keys: str) -> str:
@@ -57,6 +60,7 @@ deadline_s = {deadline_s}
 """
 
 
+WEAK_FOR_GPUS = craft(array_w=200, battery_wh=5, gpu_w=560)
 SMALL = {
     "no_contact, before a pass": contact('from = "140s"') + jobs(5, 1),
     "no_contact, after the last pass": contact('to = "15s"') + jobs(5, 1),
@@ -67,6 +71,12 @@ SMALL = {
     "slots, with a near deadline": CABLE + TWO_SLOTS + jobs(3, 10, deadline_s=12),
     "slots, with large inputs": contact("rate_bps = 1e8") + jobs(2, 5, INPUTS),
     "slots, of the coordinator": f'{COMMON}members = ["g"]\n' + jobs(2, 5),
+    "gpus": CABLE + ONE_GPU + jobs(2, 10, "gpus = 1"),
+    "gpus, with a near deadline": CABLE + ONE_GPU + jobs(3, 10, "gpus = 1", deadline_s=12),
+    "gpus, for parts": CABLE + ONE_GPU + jobs(2, 10, "gpu_memory_mb = 40_000"),
+    "gpus, of which none works": CABLE + ONE_GPU + SICK_GPU + jobs(5, 1, "gpus = 1"),
+    "gpus, which a program has": CABLE + ONE_GPU + RESIDENT + jobs(5, 1, "gpus = 1"),
+    "power, for a GPU": CABLE + ONE_GPU + WEAK_FOR_GPUS + jobs(2, 2, "gpus = 1"),
     "power": CABLE + craft(array_w=200, battery_wh=5) + jobs(2, 2),
     "heat": CABLE + craft(radiator_m2=0.25, heat_capacity_j_k=200) + jobs(2, 2),
     "downlink": contact("rate_bps = 1e9, back_rate_bps = 2e6") + jobs(3, 1, RESULTS),

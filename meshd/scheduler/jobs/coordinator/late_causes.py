@@ -19,10 +19,12 @@ from meshd.scheduler.jobs.coordinator.setback_table import Cause
 from meshd.scheduler.jobs.lateness import LateCause, main_cause
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.placement.broker import ResourceBroker
-from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by
 from meshd.scheduler.placement.eligibility import offers_kind
+from meshd.scheduler.placement.gpu_needs import may_use_gpus
 from meshd.scheduler.placement.node_loads import LoadTable
 from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.gpus import gpus_in
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 NODES_MAX = 8
@@ -120,10 +122,20 @@ class LateAnalysis:
         spec = self._job.row.spec
         work = spec.work(self._job.spec_of(number))
         refusal_of = PlacementConstraints(self._cluster).permanent_check(spec, work)
-        for node, (beacon, _) in self._loads.view(self._now).items():
-            if offers_kind(beacon, work.kind) and not refusal_of(node):
-                return LateCause.NO_CONTACT
+        loads = self._loads.view(self._now).items()
+        workers = [node for node, (beacon, _) in loads if offers_kind(beacon, work.kind)]
+        if not all(map(refusal_of, workers)):
+            return LateCause.NO_CONTACT
+        features = (advertised_by(self._cluster, node) for node in workers)
+        if workers and not any(
+            gpus_in(each).can_serve(work.limits.gpu_demand) for each in features
+        ):
+            return LateCause.GPUS
         return LateCause.NO_CONTACT if self._router.has_gaps(self._now) else LateCause.OTHER
+
+    def _needs_gpus(self, number: int) -> bool:
+        spec = self._job.row.spec
+        return may_use_gpus(spec, spec.work(self._job.spec_of(number)))
 
     # --- the delays -----------------------------------------------------------------------------
 
@@ -140,8 +152,12 @@ class LateAnalysis:
             (None, link_end - link_begin),
             *self._limits.times(node, link_end, until).items(),
         ]
+        needs_gpus = self._needs_gpus(number)
+        if needs_gpus and self._loads.has_reserved_gpus(node, self._now):
+            spans = [(LateCause.GPUS, max(0, until - begin))]
         for limit, time_ns in spans:
-            if time_ns and (cause := limit or self._input_cause(number, node)):
+            cause = None if limit is LateCause.GPUS and not needs_gpus else limit
+            if time_ns and (cause := cause or self._input_cause(number, node)):
                 self._delays[cause] += share * time_ns
 
     def _add_lease(self, number: int, node: NodeId, run_ns: Duration) -> None:
@@ -169,7 +185,7 @@ class LateAnalysis:
             self._delays[cause if is_large else LateCause.OTHER] += self._now - known_at - gap_ns
 
     def _add_setbacks(self, number: int, slack_ns: Duration) -> None:
-        """Charge the slack to a refusal for power or heat, or to a fault, if the row had one."""
+        """Charge the slack to a refusal for power, heat or GPUs, or to a fault of the row."""
         job = self._job
         for setback in job.watches[number].setbacks.recent:
             if setback.code in SHORTAGE_CAUSES:

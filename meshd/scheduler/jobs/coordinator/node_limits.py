@@ -2,20 +2,25 @@
 
 from collections import defaultdict, deque
 
+from meshd.core.gpus import GPU_REFUSALS
 from meshd.scheduler.jobs.lateness import LateCause
 from meshd.scheduler.placement.node_loads import LoadTable
-from meshd.scheduler.power.solar_supply import HEAT_REPORTED_MIN_K
+from meshd.scheduler.power.solar_supply import AMPLE_POWER, HEAT_REPORTED_MIN_K
 from protocols.types import Duration, Instant, NodeId
 
 CHANGES_MAX = 256
 """Number of changes that are kept for each node. The oldest stands for all time before it."""
 
-SHORTAGE_CAUSES = {"low-charge": LateCause.POWER, "too-hot": LateCause.HEAT}
-"""The cause for each code with which a spacecraft declines a shard."""
+SHORTAGE_CAUSES = {
+    "low-charge": LateCause.POWER,
+    "too-hot": LateCause.HEAT,
+    **dict.fromkeys(GPU_REFUSALS, LateCause.GPUS),
+}
+"""The cause for each code with which a node declines a shard for lack of power or GPUs."""
 
 
 class NodeLimits:
-    """Records when each node lacked slots, power or cooling. None stands for no such limit."""
+    """Records when each node lacked slots, GPUs, power or cooling. None stands for no limit."""
 
     def __init__(self, loads: LoadTable) -> None:
         self._loads = loads
@@ -51,12 +56,17 @@ class NodeLimits:
         if beacon is None:
             return None
         is_full = beacon.running >= beacon.slots > 0
+        has_gpu_queue = self._loads.queued_for_gpus(node, now) > 0
+        # A report covers only the power for a slot, and a GPU may need far more.
+        has_idle_queue = has_gpu_queue and not beacon.running
         if power := beacon.power:
             idle = self._loads.idle_beacon(node)
             is_throttled = idle is not None and beacon.speed < idle.speed
-            if power.begins_at > now:
+            if power.begins_at > now or (has_idle_queue and power != AMPLE_POWER):
                 is_warm = is_throttled or power.temperature_k > HEAT_REPORTED_MIN_K
                 return LateCause.HEAT if is_warm and power.charge else LateCause.POWER
             if is_full and is_throttled:
                 return LateCause.HEAT
+        if has_gpu_queue and beacon.running:
+            return LateCause.GPUS
         return LateCause.SLOTS if is_full else None
