@@ -78,9 +78,10 @@ def behind_gpus(
     ahead = max(round(places * sum(each.gpu_share for each in booked)), queued and places + queued)
     rounds, taken = divmod(ahead, places)
     wait_ns = round(max(0, rounds - 0.5) * work_ns / node.speed)
-    free = -(-(places - taken) * node.slots // min(places, node.slots))
+    at_once = min(places, node.slots)
+    starting = min(places - taken, node.free or node.slots)
     return node._replace(
         wait_ns=node.wait_ns if node.is_away else max(node.wait_ns, min(wait_ns, NEVER_NS // 4)),
-        room=min(node.room, min(places, node.slots) + GPU_QUEUE_MAX - len(booked)),
-        free=min(free, node.free or node.slots),
+        room=min(node.room, at_once + GPU_QUEUE_MAX - len(booked)),
+        free=-(-starting * node.slots // at_once),  # `with_sizes` turns these slots into shards.
     )

@@ -10,7 +10,7 @@ from meshd.base.pauses import PauseAwareTimer
 from meshd.base.waits import Backoff
 from meshd.core import DeleteResidentFolder, Effect, EndResident, Note
 from meshd.core.folder_quota import SPACE_CODES
-from meshd.core.gpus import GPU_SHORTAGE, GpusClaimed, GpusReleased
+from meshd.core.gpus import GPU_SHORTAGE, GpuGrant, GpusClaimed, GpusReleased
 from meshd.core.shortage import SHORTAGES, TASK_LIMIT
 from meshd.scheduler.placement.gpu_pool import GpuLoan, GpuPool
 from meshd.scheduler.residents.bad_letters import suspects_after_failure
@@ -424,18 +424,18 @@ class Supervisor:
     def _start_if_due(self, now: Instant) -> None:
         row = self.row
         version = row.current if row.current and self._can_run(row.current) else None
-        claim = self._claim_gpus(version)
+        grant = self._claim_gpus(version)
         if self._restart_at is not None and now < self._restart_at:
             return
         self._restart_at = None
-        if version and (claim or not version.spec.limits.gpu_demand.gpus):
+        if version and (grant or not version.spec.limits.gpu_demand.gpus):
             row.starts += 1
             row.is_running = True
             self.process = Process(f"resident.{row.program}/0/{row.starts}", version)
-            self._effects.append(version.run_order(row, self.process.run, claim and claim.grant))
+            self._effects.append(version.run_order(row, self.process.run, grant))
 
-    def _claim_gpus(self, version: Version | None) -> GpuLoan | None:
-        """Claim the GPUs of the next version to run, and no others. Return the claim if granted.
+    def _claim_gpus(self, version: Version | None) -> GpuGrant | None:
+        """Claim the GPUs of the next version to run, and no others. Return them once granted.
 
         No process runs at this point, so an update never waits for the GPUs of its predecessor.
         """
@@ -446,7 +446,7 @@ class Supervisor:
         elif claim is None or claim.demand != demand or claim.is_withdrawn:
             self._effects.append(GpusClaimed(name, demand, self._operator()))
         elif claim.is_granted:
-            return claim
+            return claim.grant
         return None
 
 
