@@ -24,6 +24,7 @@ from protocols import Codec
 from protocols.appended import LastFieldOptional
 from protocols.bounds import Cid_, Code, Count, Name, Nanoseconds, Node_, Text
 from protocols.features import MODEL_NAME_MAX
+from protocols.gpus import GPU_MEMORY_MB_MAX, GPUS_MAX
 from protocols.jobspec import Accelerator
 from protocols.stream import Number
 from protocols.types import Cid, NodeId
@@ -65,6 +66,8 @@ Position: TypeAlias = Annotated[int, Meta(ge=0, le=CONTEXT_MAX)]
 
 TokenId: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 24)]
 Tensors: TypeAlias = Annotated[bytes, Meta(max_length=TENSORS_BYTES_MAX)]
+GpuCount: TypeAlias = Annotated[int, Meta(ge=1, le=GPUS_MAX)]
+GpuMebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=GPU_MEMORY_MB_MAX)]
 Amount: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 
 
@@ -130,7 +133,7 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
     a `ReplicaState`.
     """
 
-    optional_items: ClassVar[int] = 2
+    optional_items: ClassVar[int] = 4
 
     spec: ModelSpec
     """The model to load."""
@@ -148,6 +151,12 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
 
     Omitted if it is the `id` of `spec`.
     """
+    gpus: GpuCount | None = None
+    """Number of GPUs that the replica has for itself. The default is one on "cuda" or "tensorrt",
+    and otherwise none. Only a node with the feature "v12" gets this field or the next.
+    """
+    gpu_memory_mb: GpuMebibytes | None = None
+    """The part of one GPU's memory that the replica reserves and may use, in mebibytes."""
 
     @property
     def model_id(self) -> int:
@@ -185,7 +194,7 @@ class ReplicaState(msgspec.Struct, frozen=True, array_like=True, tag="replica"):
     code: Code = ""
     """The error code if the replica has failed, otherwise ""."""
     message: Text = ""
-    """A human-readable explanation of a failure."""
+    """A human-readable explanation of a failure, or of what a loading replica waits for."""
 
 
 # --- controller and clients -----------------------------------------------------------------------

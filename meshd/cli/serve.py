@@ -230,10 +230,11 @@ def _wait_until_loaded(client: Client, answer: dict[str, Any]) -> dict[str, Any]
             if answer["status"] == "ready" and ("loading" not in states or answer["code"]):
                 return answer
             is_unplaced = "loading" not in states and time.monotonic() > began + UNPLACED_S
-            if is_unplaced or answer["code"] in ("bad-model", "memory-limit"):
+            if is_unplaced or answer["code"] in ("bad-model", "memory-limit", "gpu-memory-limit"):
                 message = f"{answer['name']} is not served: {answer['message']}"
                 raise MeshError(answer["code"] or "no-candidates", message)
-            progress.show(f"loading: {states.count('ready')} of {len(states)} replicas are ready")
+            ready = f"{states.count('ready')} of {len(states)} replicas are ready"
+            progress.show(f"loading: {ready}" + f"; {answer['message']}" * bool(answer["message"]))
             time.sleep(POLL_S)
             answer = client.get(path)
 

@@ -620,6 +620,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The request queue of a replica, or a daemon's queue for a language model, is full.",
             "Retry later, or raise `--replicas-max`.",
         ),
+        "gpus-taken": (
+            "Other models or resident programs hold the GPUs that a replica needs on a node.",
+            "Another node is tried. To share a GPU, give each model and program `--gpu-memory`.",
+        ),
         "replicas-full": (
             "A node already hosts as many replicas as its slots allow.",
             "No action is needed: another node is tried.",

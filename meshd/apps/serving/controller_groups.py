@@ -6,6 +6,7 @@ copy of the model's blobs, from which a new controller supplies its replicas.
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -31,10 +32,12 @@ from meshd.core.trust.revoked_certificates import is_covered
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.saved_files import SavedFile
 from meshd.host.adapters.timeouts import real_now
+from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
+from protocols.features import V12
 from protocols.serve import ControlState, ControlTerm
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
@@ -172,7 +175,8 @@ class ControllerGroups:
             self.by_model[term.model] = ControllerGroup(context.me, saved)
         elif state.deployment:
             self.by_model[term.model].on_deployment(term, _parse_deployment(state))
-        return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
+        group = self.by_model[term.model]
+        return self._completed(group, group.on_state(node, state))
 
     def _may_stop(self, sender: NodeId, term: ControlTerm) -> bool:
         """Return whether a tombstone counts, whatever reason it gives.
@@ -191,12 +195,18 @@ class ControllerGroups:
         placement = (group.deployment.constraints or ModelConstraints()).placement
         return ownership.is_allowed(sender, placement) or not ownership.is_stranger(sender, *origin)
 
-    def _with_reason(self, model: int, states: Outgoing) -> Outgoing:
-        """Add to a group's messages why its model was cancelled, if it was."""
-        tombstone = self.tombstones.get(model)
-        if tombstone is None or not tombstone.reason:
-            return states
-        return [(node, replace(state, reason=tombstone.reason)) for node, state in states]
+    def _completed(self, group: ControllerGroup, states: Outgoing) -> Outgoing:
+        """Add to a group's messages why its model was cancelled, if it was.
+
+        A deployment is removed from them for each node that would misread it.
+        """
+        tombstone = self.tombstones.get(group.term.model)
+        if tombstone is not None and tombstone.reason:
+            states = [(node, replace(state, reason=tombstone.reason)) for node, state in states]
+        can_read = partial(_can_read, self._context, group.deployment)
+        return [
+            (n, state if can_read(n) else replace(state, deployment=b"")) for n, state in states
+        ]
 
     def can_take_tombstones(self, node: NodeId) -> bool:
         """Return whether a node is known, and so is sent a `ControlState`."""
@@ -242,7 +252,7 @@ class ControllerGroups:
             if group.is_member and self._is_origin_revoked(group):
                 self.stop(group, REVOKED)
                 states = group.advance(view, real_now())
-            outgoing += self._with_reason(group.term.model, states)
+            outgoing += self._completed(group, states)
             if group.is_member:
                 self._hold_blobs(group)
         for model in list(self._held):
@@ -327,7 +337,8 @@ class _MeshView:
     def can_stand_by(self, node: NodeId) -> bool:
         versions = self.deployment, self.deployment.wanted
         reader = self.coverage_reader
-        return reader.is_able(node) and any(_may_copy(reader, each, node) for each in versions)
+        is_able = reader.is_able(node) and _can_read(self.context, self.deployment, node)
+        return is_able and any(_may_copy(reader, each, node) for each in versions)
 
     def candidates(self) -> Iterator[NodeId]:
         """Yield the nodes of the replicas, which have the blobs, and then the nearest nodes.
@@ -355,6 +366,11 @@ class _MeshView:
         clock = self.context.clock
         is_due = self.coverage_reader.is_pass_due(node, clock.now())
         return round(PASS_TOLERANCE_NS / clock.speed) if is_due else 0
+
+
+def _can_read(context: DaemonContext, deployment: Deployment, node: NodeId) -> bool:
+    """Return whether a node understands all keys of a deployment, and so would enforce them."""
+    return not deployment.has_gpu_keys or V12 in advertised_by(context.node.cluster, node)
 
 
 def _may_copy(reader: CoverageReader, version: Deployment, node: NodeId) -> bool:

@@ -41,6 +41,7 @@ from meshd.scheduler.placement.succession import Place
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound, ProtocolError
 from protocols.faults import keyed
+from protocols.gpus import GPU_ACCELERATORS
 from protocols.jobspec import ANY_ACCELERATOR, CPU, PlacementSpec
 from protocols.serve import ControlState, Directory, Locate, ModelSpec, ReplicaState
 from protocols.types import NodeId
@@ -358,6 +359,7 @@ class ModelControllers:
             raise InputError(
                 "bad-service", keyed(t"a language model runs on the CPU; omit <--accelerator>")
             )
+        _check_gpus(request)
         named = self._nodes(request)
         placement = PlacementSpec(
             labels=tuple(request.labels),
@@ -367,7 +369,8 @@ class ModelControllers:
             sunlit=request.sunlit,
         )
         placement = resolve_operator(context, placement, named)
-        return ModelConstraints(placement, request.accelerator, request.only_in_region)
+        gpus = request.gpus or msgspec.UNSET, request.gpu_memory_mb or msgspec.UNSET
+        return ModelConstraints(placement, request.accelerator, request.only_in_region, *gpus)
 
     def _check_hosts(self, request: ServeRequest) -> None:
         """Raise "no-candidates" if the constraints rule out every node that could host a replica.
@@ -548,6 +551,22 @@ class ModelControllers:
             has_radius = request.radius_km is not None or station is None or request.only_in_region
             places.append(Place(name, region, has_radius))
         return tuple(places)
+
+
+def _check_gpus(request: ServeRequest) -> None:
+    """Raise "bad-service" if a request asks for GPUs that its model could not use."""
+    if not (request.gpus or request.gpu_memory_mb):
+        return
+    option = "--gpu-memory" if request.gpu_memory_mb else "--gpus"
+    if request.kind == "chat":
+        message = t"a language model and its stages run on the CPU; omit {option:key}"
+    elif request.accelerator not in (ANY_ACCELERATOR, *GPU_ACCELERATORS):
+        message = t"{option:key} needs <--accelerator> cuda or tensorrt, or none at all"
+    elif request.gpu_memory_mb and (request.gpus or 1) > 1:
+        message = t"<--gpu-memory> is a part of one GPU: remove it, or <--gpus>"
+    else:
+        return
+    raise InputError("bad-service", keyed(message))
 
 
 def _station_at(sky: Sky, text: str) -> GroundStation | None:

@@ -9,6 +9,7 @@ from typing import Any, Literal, TypeAlias
 import msgspec
 
 from meshd.apps.serving.logic.grammar import OutputRules
+from protocols.gpus import GpuDemand
 from protocols.jobspec import ANY_ACCELERATOR
 from protocols.serve import MESSAGE_BYTES_MAX, Sampling
 
@@ -38,6 +39,8 @@ class OpenModel(_Call, frozen=True):
     """Whether a model of the kind "onnx" is an embedding model."""
     accelerator: str = ANY_ACCELERATOR
     """The accelerator on which the model must run, or "any" for the best of `accelerators`."""
+    gpus: GpuDemand = GpuDemand()
+    """The GPUs that the worker has. If there are any, the model must run on one."""
 
 
 class RunFrames(_Call, frozen=True):

@@ -5,7 +5,7 @@ import shutil
 import socket
 import subprocess
 import tempfile
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -15,6 +15,7 @@ import trio
 from meshd.apps.serving.model_calls import CALL_BYTES_MAX, Call, Reply
 from meshd.host.adapters.processes import expendable
 from meshd.host.adapters.timeouts import move_on_after_running
+from meshd.host.workers.gpus.devices import Gpu
 from meshd.host.workers.process import worker_environment
 from meshd.host.workers.sandbox.launcher import worker_command
 from meshd.host.workers.sandbox.policy import Sandbox
@@ -39,8 +40,9 @@ _replies = msgspec.msgpack.Decoder(Reply)
 class ModelWorker:
     """A connection to a running model worker. Concurrent calls are served one at a time."""
 
-    def __init__(self, channel: trio.socket.SocketType, folder: Path) -> None:
+    def __init__(self, channel: trio.socket.SocketType, folder: Path, pid: int) -> None:
         self.folder = folder
+        self.pid = pid
         self._channel = channel
         self._reader = DelimitedReader(CALL_BYTES_MAX)
         self._lock = trio.Lock()
@@ -98,7 +100,7 @@ class ModelWorker:
 
 @asynccontextmanager
 async def open_model_worker(
-    parent: Path, files: Mapping[str, Path], sandbox: Sandbox
+    parent: Path, files: Mapping[str, Path], sandbox: Sandbox, gpus: Sequence[Gpu] = ()
 ) -> AsyncIterator[ModelWorker]:
     """Start a model worker, and on exit kill it and remove its folder.
 
@@ -109,6 +111,7 @@ async def open_model_worker(
         parent: The folder in which to create the worker's folder.
         files: The source path of each file, keyed by its name in the worker's folder.
         sandbox: The sandbox that confines the worker.
+        gpus: The only GPUs that the worker sees.
 
     Raises:
         MeshError: "crashed" if the worker cannot be started.
@@ -125,12 +128,12 @@ async def open_model_worker(
             ours, theirs = socket.socketpair()
             for end in (ours, theirs):
                 end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
-            process = await _start(theirs, folder, sandbox)
+            process = await _start(theirs, folder, sandbox, gpus)
             theirs.close()
         except OSError as error:
             raise MeshError("crashed", f"cannot start a worker: {error.strerror}") from None
         with trio.socket.from_stdlib_socket(ours) as channel:
-            yield ModelWorker(channel, folder)
+            yield ModelWorker(channel, folder, process.pid)
     finally:
         for opened in filter(None, (ours, theirs)):
             opened.close()
@@ -142,17 +145,18 @@ async def open_model_worker(
             shutil.rmtree(folder, ignore_errors=True)
 
 
-async def _start(channel: socket.socket, folder: Path, sandbox: Sandbox) -> trio.Process:
+async def _start(
+    channel: socket.socket, folder: Path, sandbox: Sandbox, gpus: Sequence[Gpu]
+) -> trio.Process:
+    confinement = sandbox.for_runtime(folder, may_write=False, gpus=gpus)
     with (folder / "stderr").open("wb") as errors:
         return await trio.lowlevel.open_process(
-            expendable(
-                worker_command(_MODULE, sandbox.for_runtime(folder, may_write=False)), _OOM_RANK
-            ),
+            expendable(worker_command(_MODULE, confinement), _OOM_RANK),
             stdin=channel,
             stdout=subprocess.DEVNULL,
             stderr=errors,
             cwd=folder,
-            env=worker_environment(folder),
+            env=worker_environment(folder, gpus),
             start_new_session=True,
         )
 

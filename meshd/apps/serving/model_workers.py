@@ -1,12 +1,14 @@
 """Fetch the blobs of a served model, and start a dedicated worker process that can read them."""
 
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from pathlib import Path
 
 import trio
 
 from meshd.apps.serving.model_worker import ModelWorker, open_model_worker
 from meshd.core import BlobFailed, BlobStored, BlobWanted, OwnerKind
+from meshd.core.gpus import GpuGrant
 from meshd.core.storage import DAMAGED
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
@@ -27,7 +29,10 @@ PATIENCE_NS = 2 * MINUTE
 
 @asynccontextmanager
 async def model_worker_with(
-    context: DaemonContext, files: Mapping[str, Cid], source: NodeId
+    context: DaemonContext,
+    files: Mapping[str, Cid],
+    source: NodeId,
+    claim: Callable[[], AbstractAsyncContextManager[GpuGrant | None]] = nullcontext,
 ) -> AsyncIterator[ModelWorker]:
     """Fetch any missing blobs, then yield a worker process whose directory contains them as files.
 
@@ -37,9 +42,10 @@ async def model_worker_with(
         context: The daemon's shared state.
         files: The blob to provide under each file name.
         source: The node from which to fetch missing blobs.
+        claim: Holds the worker's GPUs, which it gets only once the blobs are here.
 
     Raises:
-        MeshError: If a blob cannot be fetched or the worker cannot be started.
+        MeshError: If a blob cannot be fetched, the worker cannot be started, or its GPU fails.
     """
     names = [cids.check(cid, ProtocolError) for cid in files.values()]
     wanted = dict.fromkeys(names)
@@ -47,12 +53,36 @@ async def model_worker_with(
         await _fetch_verified(context, wanted, source)
         with context.blobs.using(*names) as paths:
             named = dict(zip(files, paths, strict=True))
-            if (open_modelled := context.laboratory.open_model_worker) is not None:
-                opening = open_modelled(named)
-            else:
-                opening = open_model_worker(context.home / FOLDER, named, context.sandbox)
-            async with opening as worker:
-                yield worker
+            async with claim() as grant:
+                if (open_modelled := context.laboratory.open_model_worker) is not None:
+                    opening = open_modelled(named)
+                else:
+                    opening = _open_watched(context, named, grant)
+                async with opening as worker:
+                    yield worker
+
+
+@asynccontextmanager
+async def _open_watched(
+    context: DaemonContext, files: Mapping[str, Path], grant: GpuGrant | None
+) -> AsyncIterator[ModelWorker]:
+    """Start a worker with a grant's GPUs, and end the block if one is sick or its part is exceeded.
+
+    A worker that fails on a sick GPU raises the GPU's error, so that its model is not blamed.
+    """
+    failure = None
+    async with context.gpus.lend(grant) as loan:
+        opening = open_model_worker(context.home / FOLDER, files, context.sandbox, loan.gpus)
+        try:
+            with trio.CancelScope() as scope:
+                loan.on_failure = scope.cancel
+                async with opening as worker:
+                    loan.pid = lambda: worker.pid
+                    yield worker
+        except MeshError as error:
+            failure = error
+    if failure := loan.failure or failure:
+        raise failure
 
 
 async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:

@@ -1,14 +1,18 @@
 """Host model replicas on this node: load them when controllers ask, and serve their requests."""
 
 from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext
 from typing import Literal, NamedTuple, TypeAlias
 
 import trio
 from msgspec.structs import replace
 
 from meshd.apps.serving.forwarded_steps import ForwardedSteps
+from meshd.apps.serving.gpu_claims import GpuClaims
 from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX, KvCache, KvCaches
 from meshd.apps.serving.logic.quota import RequestQuota
+from meshd.apps.serving.logic.replica_gpus import demand_of, sharing_key
 from meshd.apps.serving.logic.request_queue import RequestQueue
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_calls import (
@@ -22,10 +26,11 @@ from meshd.apps.serving.model_calls import (
 from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import MODEL_FILE, model_worker_with
 from meshd.core import ReplicaLoadChanged
+from meshd.core.gpus import GpuGrant
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.timeouts import real_now
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
-from meshd.host.workers.accelerators import serving_accelerators
+from meshd.host.workers.accelerators import serving_accelerators, usable_accelerators
 from protocols.bounds import TEXT_MAX
 from protocols.errors import MeshError
 from protocols.features import accelerators_in
@@ -122,7 +127,12 @@ class LoadedPart:
     """
 
     def __init__(
-        self, context: DaemonContext, messenger: ModelMessenger, controller: NodeId, load: Load
+        self,
+        context: DaemonContext,
+        messenger: ModelMessenger,
+        claims: GpuClaims,
+        controller: NodeId,
+        load: Load,
     ) -> None:
         self.controller = controller
         self.model = load.model_id
@@ -137,6 +147,11 @@ class LoadedPart:
         self._spec = load.spec
         self._stage = load.stage
         self._accelerator = load.accelerator or ANY_ACCELERATOR
+        self._claims = claims
+        self._demand = demand_of(load.accelerator, load.gpus, load.gpu_memory_mb)
+        self._claim_key = sharing_key(load, self._demand)
+        self._wait = ""
+        """What the replica waits for before it can load, or ""."""
         self._queue = RequestQueue[_Queued]()
         self._running: list[_Queued] = []
         """The requests that have left the queue, which `abandon` rejects if the worker fails."""
@@ -168,13 +183,15 @@ class LoadedPart:
         files = {MODEL_FILE: part.model} | ({WEIGHTS_FILE: part.weights} if part.weights else {})
         advertised = accelerators_in(self._context.node.config.features)
         offered = serving_accelerators(advertised, self._context.config.accelerator)
-        async with model_worker_with(self._context, files, self.controller) as worker:
+        offered = usable_accelerators(offered, has_gpu=bool(self._demand.gpus))
+        claim = self._claim_gpus if self._demand.gpus else nullcontext
+        async with model_worker_with(self._context, files, self.controller, claim) as worker:
             path = str(worker.folder / MODEL_FILE)
             takes_tokens = spec.vocabulary is not None
             call = OpenModel(
                 spec.kind, path, spec.memory_bytes, spec.context, offered, takes_tokens
             )
-            await worker.ask(replace(call, accelerator=self._accelerator))
+            await worker.ask(replace(call, accelerator=self._accelerator, gpus=self._demand))
             self.state = "ready"
             self.report()
             while True:
@@ -187,6 +204,16 @@ class LoadedPart:
                 self._busy_ns += real_now() - self._busy_since
                 self._busy_since = None
 
+    @asynccontextmanager
+    async def _claim_gpus(self) -> AsyncIterator[GpuGrant]:
+        """Hold the replica's GPUs. Until it has them, its reports say that it waits."""
+        node = self._context.node
+        self._wait = f"{node.config.name}: it waits for a running shard to free a GPU"[:TEXT_MAX]
+        operator = node.trust.operator_of(self.controller) or ""
+        async with self._claims.holding(self._claim_key, self._demand, operator) as grant:
+            self._wait = ""
+            yield grant
+
     def report(self) -> None:
         """Send the replica's state and utilisation to its controller, and free idle KV caches."""
         now = real_now()
@@ -194,7 +221,9 @@ class LoadedPart:
         busy = min(1.0, (computed_ns - self._reported_ns) / max(1, now - self._reported_at))
         self._reported_ns = computed_ns
         self._reported_at = now
-        state = ReplicaState(self._spec.id, self._stage, self.state, busy, self._batches)
+        state = ReplicaState(
+            self._spec.id, self._stage, self.state, busy, self._batches, message=self._wait
+        )
         self._messenger.send(self.controller, state)
         for session in self._forwarded.pending_sessions():
             self._caches.touch(session, now)
@@ -387,6 +416,7 @@ class ReplicaHost:
         self._messenger = messenger
         self._nursery = nursery
         self._parts: dict[tuple[int, int], LoadedPart] = {}
+        self._claims = GpuClaims(context.driver, nursery)
         self._unloaded_ns = 0
         """The total computing time of the replicas that have been unloaded."""
         self._is_metering = False
@@ -414,7 +444,7 @@ class ReplicaHost:
         elif (error := self._refusal(controller, load.model_id)) is not None:
             self._fail(controller, load, error)
         elif load.stage < len(load.spec.parts):
-            part = LoadedPart(self._context, self._messenger, controller, load)
+            part = LoadedPart(self._context, self._messenger, self._claims, controller, load)
             self._parts[load.spec.id, load.stage] = part
             self._nursery.start_soon(self._run, part, load)
             if not self._is_metering:

@@ -12,6 +12,7 @@ from meshd.daemon.api.schema import NonEmpty, Request
 from meshd.daemon.api.schema.base import ProjectName
 from protocols.bounds import Name, Text
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, Outline
+from protocols.serve import GpuCount, GpuMebibytes
 
 WINDOW_MAX = 64
 """Maximum number of inference frames that one client may have in flight."""
@@ -89,7 +90,7 @@ class ServeRequest(Request, frozen=True):
     """
     accelerator: Accelerator = ANY_ACCELERATOR
     """The accelerator that a node must have and runs the model on, such as `cuda` or `cpu`. With
-    `any`, each node uses its best one.
+    `any`, each node uses its best one that suits `gpus` and `gpu_memory_mb`.
     """
     program: Text = ""
     """The file, folder or Hugging Face name from which the model was made, for reports."""
@@ -97,6 +98,12 @@ class ServeRequest(Request, frozen=True):
     """Name of the project that the model belongs to; empty if there is none."""
     dry_run: bool = False
     """Whether only to check the request and list its `changes`. The blobs need not be uploaded."""
+    gpus: GpuCount | None = None
+    """Number of GPUs that each replica has for itself. If null, it has one on the accelerators
+    `cuda` and `tensorrt`, and otherwise sees none.
+    """
+    gpu_memory_mb: GpuMebibytes | None = None
+    """The part of one GPU that each replica reserves and may use, in MiB; null for whole GPUs."""
 
 
 class UpdateModelRequest(ServeRequest, frozen=True, kw_only=True):

@@ -10,7 +10,7 @@ from meshd.base.units import parse_mebibytes
 from meshd.client.options.completion import complete_node
 from meshd.client.options.groups import keys_of
 from meshd.client.options.place import EVERYWHERE, Heading, Speed
-from meshd.client.options.program import OperatorName
+from meshd.client.options.program import GpuMemory, Gpus, OperatorName
 from meshd.host.adapters.region_files import read_outline
 from protocols.errors import InputError, blaming
 from protocols.faults import keyed
@@ -49,7 +49,8 @@ Accelerator = Annotated[
     Option(
         "--accelerator",
         help="Use only nodes that have this accelerator, such as cuda or cpu, and run the model on "
-        "it. Default: the best accelerator of each node.",
+        "it. cuda and tensorrt imply --gpus 1. Default: the best accelerator of each node, but "
+        "those two only with a GPU.",
     ),
 ]
 Spread = Annotated[
@@ -153,6 +154,8 @@ class ModelOptions:
     bits: Bits = None
     context_tokens: Context = None
     memory: Memory = None
+    gpus: Gpus = None
+    gpu_memory: GpuMemory = None
     label: Labels = None
     operator: OperatorName = ""
     accelerator: Accelerator = ""
@@ -167,6 +170,11 @@ class ModelOptions:
             InputError: If options conflict, or a GeoJSON file in `folder` cannot be read.
         """
         places = _fixed_places(self.over or [], self.speed_km_h)
+        limits = keys_of(self).get("limits", {})
+        if limits.get("gpu_memory_mb") == 0:
+            raise InputError("usage", keyed(t"<--gpu-memory> must be at least 1M"))
+        if (self.gpus or 1) > 1:
+            warn("a replica computes on one GPU, so its others stay idle")
         nodes = (name.strip() for text in self.on or () for name in text.split(","))
         optional = {
             "labels": self.label,
@@ -184,7 +192,7 @@ class ModelOptions:
             "heading_deg": self.heading_deg,
             "replicas": self.replicas,
             "replicas_max": self.replicas_max,
-            **keys_of(self).get("limits", {}),
+            **limits,
             **_places_with_outlines(places, self.radius_km, folder, warn),
             **{key: value for key, value in optional.items() if value},
         }

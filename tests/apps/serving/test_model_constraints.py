@@ -1,7 +1,5 @@
 """Served models obey the placement constraints of jobs, on real daemons and in the simulator."""
 
-from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -10,20 +8,16 @@ import pytest
 from meshd.apps.serving import replicas
 from meshd.apps.serving.models.package import package_onnx
 from meshd.apps.serving.schema import ServeRequest
-from meshd.base.mesh_tables import Cable
 from meshd.daemon.daemon import Daemon
 from meshd.examples import DIGITS
 from meshd.host.config import Config
 from protocols.errors import MeshError
 from protocols.types import SECOND
-from sim.drivers.heap import application_users
-from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
-from sim.drivers.scripts.scenario_runner import ScenarioRunner
-from sim.outcomes.outcome import Outcome
-from sim.scenario.actions import Action, Infer, ServeModel
-from sim.scenario.schema import LinkRules, NodeRules, Scenario
-from sim.scenario.topology import build_topology
+from sim.drivers.heap.discrete_event import NodeMesh
+from sim.scenario.actions import Infer, ServeModel
+from sim.scenario.schema import LinkRules
 from tests.apps.serving.serving_daemons import serve, star
+from tests.apps.serving.simulated_models import constrain, hosts_of, simulate, triangle
 from tests.daemon.conftest import until
 
 pytestmark = pytest.mark.long
@@ -36,6 +30,10 @@ REFUSED: list[tuple[dict[str, Any], str]] = [
     ({"only_in_region": True}, "add --region"),
     ({"kind": "chat", "spread": "planes"}, "omit --spread"),
     ({"kind": "chat", "accelerator": "cuda"}, "omit --accelerator"),
+    ({"kind": "chat", "gpus": 1}, "its stages run on the CPU; omit --gpus"),
+    ({"gpu_memory_mb": 1, "accelerator": "cpu"}, "--gpu-memory needs --accelerator cuda"),
+    ({"gpu_memory_mb": 1, "gpus": 2}, "a part of one GPU"),
+    ({"gpus": 1}, "plain: it has no GPU"),
 ]
 """Constraints that cannot be met, each with a pattern for its error."""
 
@@ -74,38 +72,6 @@ async def test_labels_hold_through_failures_and_restarts(tmp_path: Path) -> None
         await until(lambda: ready_on(station) == ["b"], 60)
         assert not group.fleet.daemons["plain"].api.models.replica_controllers()
 
-        # This node only claims to have CUDA, and the model must not fall back to its CPU.
-        await station.api.models.serve(ServeRequest("gpu", **package.fields, accelerator="cuda"))
-        await until(lambda: station.api.models.served_model("gpu").status == "failed", 60)
-        assert "cuda" in station.api.models.served_model("gpu").message.lower()
-
-
-def hosts_of(mesh: NodeMesh) -> list[str]:
-    running = sorted(mesh.users.applications.running.items()) if mesh.users else []
-    return [name for name, each in running if each.is_serving and each.serving.host.controllers()]
-
-
-def simulate(
-    timeline: tuple[Action, ...], seconds: int, look: Callable[[NodeMesh], Any], **setting: Any
-) -> tuple[Outcome, list[Any]]:
-    """Run a timeline, and return its outcome and what `look` returned at each second."""
-    scenario = Scenario("constrained", "", "", "", f"{seconds}s", timeline=timeline, **setting)
-    topology = build_topology(scenario, Path())
-
-    async def body(mesh: NodeMesh) -> tuple[Outcome, list[Any]]:
-        runner = ScenarioRunner(scenario, topology, mesh)
-        seen = []
-        for second in range(seconds):
-            await runner.run_until(scenario.start + second * SECOND)
-            seen.append(look(mesh))
-        return await runner.run_to_end(), seen
-
-    return run_mesh(scenario, topology, 1, body)
-
-
-def constrain(monkeypatch: pytest.MonkeyPatch, **constraints: Any) -> None:
-    monkeypatch.setattr(application_users, "ServeRequest", partial(ServeRequest, **constraints))
-
 
 RING: dict[str, Any] = {
     "constellation": "D:1200:0:20/1/0",
@@ -140,11 +106,6 @@ def test_a_sunlit_model_is_not_loaded_on_the_dark_satellite_overhead(
     assert False in simulate(timeline, 14, look, **RING)[1][-1]
     constrain(monkeypatch, sunlit=True)
     assert set(simulate(timeline, 14, look, **RING)[1][-1]) == {True}
-
-
-def triangle(**rules: Any) -> dict[str, Any]:
-    cables = tuple(map(Cable, (("origin", "a"), ("origin", "b"), ("a", "b"))))
-    return {"members": ("origin", "a", "b"), "cables": cables, "node": NodeRules(**rules)}
 
 
 @pytest.mark.parametrize(

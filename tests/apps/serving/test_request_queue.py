@@ -78,8 +78,9 @@ class Replica:
         node = SimpleNamespace(config=SimpleNamespace(features=()))
         context: Any = SimpleNamespace(node=node, config=Config())
         messenger: Any = self
+        claims: Any = None
         spec = ModelSpec(7, "m", "onnx", (ModelPart(Cid("x")),), 0, vocabulary=Cid("v"))
-        self.part = replicas.LoadedPart(context, messenger, CLIENT, Load(spec, 0))
+        self.part = replicas.LoadedPart(context, messenger, claims, CLIENT, Load(spec, 0))
         self.batches: list[int] = []
         self.replies: list[Inferred | Rejected] = []
 

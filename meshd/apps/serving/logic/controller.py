@@ -136,6 +136,8 @@ class ModelController:
         """
         self.term = 0
         """The number of the term in which this node is the model's controller."""
+        self.ceded: NodeId | None = None
+        """The node that this version leaves, because the next one needs its GPU."""
         self._me = me
         self._liveness = Liveness[tuple[NodeId, int]](MISSED_MAX)
         self._inherited: tuple[ReplicaAssignment, ...] = ()
@@ -148,6 +150,7 @@ class ModelController:
         self._rules = coverage_reader.rules(constraints, deployment.places)
         is_free = constraints.accelerator == ANY_ACCELERATOR
         self._accelerator = None if is_free else constraints.accelerator
+        self._gpus = constraints.gpus or None, constraints.gpu_memory_mb or None
         self._refusals = ""
         """The constraints that some nodes violate, while the model has no replica."""
         self._assigners: dict[Place, ReplicaAssigner] = {}
@@ -194,7 +197,8 @@ class ModelController:
         if self.failure is not None:
             return self.failure[1].message
         if self.replicas:
-            return "it is being loaded"
+            waits = (each.last.message for each in self.replicas.values())
+            return next(filter(None, waits), "it is being loaded")
         if self._refusals:
             return f"no node in reach meets its constraints ({self._refusals})"
         return "no node in reach offers a slot for it; see: meshd nodes"
@@ -241,6 +245,12 @@ class ModelController:
                 self.failure = None
             if not any(n == node and r.last.code for (n, _), r in self.replicas.items()):
                 self._excluded.discard(node)
+
+    def readmit(self, node: NodeId, now: Instant) -> None:
+        """Try a node again soon, because the cause of its replica's failure is being removed."""
+        self._excluded.discard(node)
+        if replica := self.replicas.get((node, 0)):
+            replica.renew_at = now + self._pace.stretch(RENEW_NS)
 
     def on_locate(self, node: NodeId, usage: Usage, now: Instant) -> Outgoing:
         """Register or refresh a client, and return the reply that tells it where the replicas are.
@@ -318,16 +328,16 @@ class ModelController:
             return False
         if self._coverage_reader.is_drained(node):
             return True
-        is_ruled_out = self._rules.refusal(node, now) or self._rules.is_unfit(node, now, lead_ns)
+        is_ruled_out = self._violation(node, now) or self._rules.is_unfit(node, now, lead_ns)
         return bool(is_ruled_out) and node not in self._excluded
 
     def _evict(self, now: Instant) -> Outgoing:
         """Unload the replicas on nodes that violate a constraint, even if none can replace them."""
         for assigner in self._assigners.values():
             for index, each in enumerate(assigner.assignments):
-                if each.holder and self._rules.refusal(each.holder, now):
+                if each.holder and self._violation(each.holder, now):
                     assigner.assignments[index] = ReplicaAssignment(each.place, each.stage)
-        evicted = [key for key in self.replicas if self._rules.refusal(key[0], now)]
+        evicted = [key for key in self.replicas if self._violation(key[0], now)]
         for key in evicted:
             del self.replicas[key]
         return [(node, Unload(self._spec.id, stage)) for node, stage in evicted]
@@ -397,6 +407,12 @@ class ModelController:
         obstacle = self._coverage_reader.load_refusal(node)
         if obstacle and not any(self.is_loaded(*key) for key in self.replicas if key[0] == node):
             return obstacle
+        return self._violation(node, now)
+
+    def _violation(self, node: NodeId, now: Instant) -> str:
+        """Return why a node may not even keep a replica that is loaded, or ""."""
+        if node == self.ceded:
+            return "its GPU has gone to the next version"
         return self._rules.refusal(node, now)
 
     def _late_holders(self, place: Place, coverage: PlaceCoverage, now: Instant) -> list[NodeId]:
@@ -476,7 +492,9 @@ class ModelController:
                 replica.renew_at = now + self._pace.stretch(RENEW_NS)
                 if self._liveness.on_heartbeat_due((node, stage), self._grace(node, stage, now)):
                     self._excluded.add(node, now + self._pace.stretch(EXCLUSION_NS))
-                load = Load(self._spec, stage, self.term, self._accelerator, self._model)
+                load = Load(
+                    self._spec, stage, self.term, self._accelerator, self._model, *self._gpus
+                )
                 outgoing.append((node, load))
         self._liveness.retain(self.replicas)
         return outgoing

@@ -83,6 +83,12 @@ class Deployment(msgspec.Struct, frozen=True):
         return self.ordered if self.is_updating else self
 
     @property
+    def has_gpu_keys(self) -> bool:
+        """Whether a node without the feature `V12` would ignore a key of one of the versions."""
+        versions = self.constraints, self.ordered.constraints
+        return any(each and each.has_gpu_keys for each in versions)
+
+    @property
     def precedence(self) -> tuple[Instant, bool, bool, Instant]:
         """The key by which the later of two deployments of one model wins (last writer wins).
 

@@ -5,11 +5,16 @@ from itertools import islice
 
 import msgspec
 
+from meshd.apps.serving.logic.replica_gpus import demand_of
 from meshd.cluster.cluster import Cluster
-from meshd.scheduler.placement.constraints import PlacementConstraints
+from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by
+from meshd.scheduler.placement.gpu_needs import gpu_refusal
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import Place
+from protocols.features import V12, accelerators_in
+from protocols.gpus import GPU_ACCELERATORS, GpuDemand
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, JobSpec, PlacementSpec, ShardSpec
+from protocols.serve import GpuCount, GpuMebibytes
 from protocols.types import Duration, Instant, NodeId
 
 REFUSALS_SHOWN_MAX = 3
@@ -25,6 +30,19 @@ class ModelConstraints(msgspec.Struct, frozen=True):
     """The accelerator that a node must have and runs the model on."""
     only_in_region: bool = False
     """Whether a node must be over one of the model's places, even if then no node serves it."""
+    gpus: GpuCount | msgspec.UnsetType = msgspec.UNSET
+    """The number of GPUs that the user has asked for, for each replica."""
+    gpu_memory_mb: GpuMebibytes | msgspec.UnsetType = msgspec.UNSET
+    """The part of one GPU that each replica reserves and may use, in mebibytes."""
+
+    @property
+    def gpu_demand(self) -> GpuDemand:
+        return demand_of(self.accelerator, self.gpus or None, self.gpu_memory_mb or None)
+
+    @property
+    def has_gpu_keys(self) -> bool:
+        """Whether there are keys that a node without the feature `V12` would ignore."""
+        return bool(self.gpus or self.gpu_memory_mb)
 
 
 class HostRules:
@@ -43,7 +61,7 @@ class HostRules:
         self._constraints = constraints
         self._cluster = cluster
         self._loads = loads
-        self._checks = PlacementConstraints(cluster)
+        self._checks = PlacementConstraints(cluster, counts_withdrawn=True)
         is_free = constraints.accelerator == ANY_ACCELERATOR
         accelerator = msgspec.UNSET if is_free else constraints.accelerator
         job = JobSpec(
@@ -54,8 +72,23 @@ class HostRules:
         self._regions = [PlacementSpec(region=place.region) for place in confined]
 
     def permanent_refusal(self, node: NodeId) -> str:
-        """Return why a node may not hold the model wherever it is, or "" if it may."""
+        """Return why a node may not host a replica wherever it is, or "" if it may."""
+        return self._copy_refusal(node) or self._gpu_refusal(node, counts_withdrawn=True)
+
+    def _gpu_refusal(self, node: NodeId, *, counts_withdrawn: bool) -> str:
+        """Return why a node's GPUs do not suit. One that does not count them runs CUDA unasked."""
+        demand = self._constraints.gpu_demand
+        if not demand.gpus or V12 not in (features := advertised_by(self._cluster, node)):
+            return ""
+        has_runtime = not set(GPU_ACCELERATORS).isdisjoint(accelerators_in(features))
+        lack = gpu_refusal(demand, features, counts_withdrawn=counts_withdrawn)
+        return lack or ("" if has_runtime else "its onnxruntime has no CUDA")
+
+    def _copy_refusal(self, node: NodeId) -> str:
+        """Return why a node may not keep a copy of the model, or "" if it may."""
         directory = self._cluster.directory
+        if self._constraints.has_gpu_keys and V12 not in advertised_by(self._cluster, node):
+            return "its release of meshd lends no GPUs to models, so it must be upgraded"
         if not directory.knows(node) and self._constraints.accelerator != ANY_ACCELERATOR:
             return self._fixed_check(node) or "its accelerators are not known here"
         return self._fixed_check(node)
@@ -67,7 +100,8 @@ class HostRules:
         position_reason = self._checks.position_reason
         outside = [position_reason(region, node, now, now) for region in self._regions]
         return (
-            self.permanent_refusal(node)
+            self._copy_refusal(node)
+            or self._gpu_refusal(node, counts_withdrawn=False)
             or position_reason(self._constraints.placement, node, now, now)
             or (outside[0] if outside and all(outside) else "")
         )
@@ -85,7 +119,7 @@ class HostRules:
 
     def may_control(self, node: NodeId) -> bool:
         """Return whether a node may keep a copy of the model, as its controller or a standby."""
-        return not self.permanent_refusal(node)
+        return not self._copy_refusal(node)
 
     def spread_groups(self, nodes: Iterable[NodeId]) -> dict[NodeId, object]:
         """Return the orbital plane or the operator of each node, or nothing without `spread`."""

@@ -3,8 +3,12 @@
 Each version has its own id, replicas and `ModelController`. The new version loads
 beside the one that answers, and clients hear of it only when it is ready. If it cannot be loaded,
 it is rolled back. Only the model's origin orders versions, and the controller decides their fate.
+
+If no node has room on its GPUs for the new version, the older ones cede one node to it. Requests
+then go to the other replicas, or wait.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 
 from msgspec import UNSET
@@ -13,19 +17,27 @@ from msgspec.structs import replace
 from meshd.apps.serving.logic.controller import CLIENT_NS, ModelController, Outgoing
 from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.host_rules import ModelConstraints
+from meshd.apps.serving.logic.replica_gpus import GPUS_TAKEN
 from meshd.base.waits import Pace
+from meshd.core.gpus import GPU_MEMORY_LIMIT
 from meshd.scheduler.placement.succession import Place
 from protocols.cid import cid_of
 from protocols.serve import Locate, ModelSpec, ReplicaState
 from protocols.types import Instant, NodeId
 
 CRASHES_MAX = 3
-"""Number of crashes of its workers after which a new version is rolled back."""
+"""Number of crashes, or failures on a ceded node, after which a new version is rolled back."""
+
+CEDE_AFTER = 2
+"""Number of times that a new version finds a node's GPUs taken before the older ones cede them.
+
+The controller comes back to a node only after it has tried the others.
+"""
 
 RETIRED_MAX = 4
 """Maximum number of replaced versions that stay loaded for the requests that began on them."""
 
-MODEL_FAULTS = ("bad-model", "memory-limit")
+MODEL_FAULTS = ("bad-model", "memory-limit", GPU_MEMORY_LIMIT)
 """The codes with which a replica blames the model, so that another attempt would fail too."""
 
 _NAMED_ONLY = ("model files", "outlines")
@@ -47,6 +59,10 @@ class VersionHandover:
         self._create = create
         self._pace = pace
         self._crashes = 0
+        self._refusals: Counter[NodeId] = Counter()
+        """The number of times that `trial` has found the GPUs of each node taken."""
+        self._ceded: NodeId | None = None
+        """The node that the older versions have left to `trial`."""
         self._linger_until: Instant = 0
         """Time until which replaced versions stay for clients that this node does not know yet."""
 
@@ -59,7 +75,9 @@ class VersionHandover:
         for controller in self.controllers:
             if controller.deployment.version_id == state.model:
                 controller.on_state(node, state, now)
-                self._crashes += controller is self.trial and state.code == "crashed"
+                if controller is self.trial and state.code:
+                    self._refusals[node] += state.code == GPUS_TAKEN
+                    self._crashes += state.code == "crashed" or node == self._ceded
 
     def on_locate(self, node: NodeId, locate: Locate, now: Instant) -> Outgoing:
         """Keep a replaced version for a client, and return its directory if it is still loaded."""
@@ -110,6 +128,9 @@ class VersionHandover:
         if self.trial is not None and self.trial.deployment.version_id != wanted.version_id:
             outgoing += self.trial.unloads()
             self.trial = None
+        if self.trial is None:
+            running.ceded = self._ceded = None
+            self._refusals.clear()
         if running.deployment.version_id == wanted.version_id:
             running.deployment = wanted
             return running, wanted, outgoing
@@ -119,6 +140,7 @@ class VersionHandover:
         trial = self.trial
         trial.term = running.term
         trial.clients = dict(running.clients)  # Without fixed places, replicas follow the clients.
+        self._cede(running, trial, now)
         outgoing += trial.advance(now, is_announced=False)[0]
         fault = trial.failure[1] if trial.failure else None
         if fault and (fault.code in MODEL_FAULTS or self._crashes >= CRASHES_MAX):
@@ -127,6 +149,19 @@ class VersionHandover:
             return running, deployment, outgoing
         self.trial = None
         return self._switch(running, trial, now), wanted, outgoing
+
+    def _cede(self, running: ModelController, trial: ModelController, now: Instant) -> None:
+        """Have the older versions leave one node, if their GPUs keep the new one from loading."""
+        if self._ceded is not None or trial.is_ready:
+            return
+        older = running, *self.retired
+        for node, count in sorted(self._refusals.items()):
+            if count >= CEDE_AFTER and any((node, 0) in each.replicas for each in older):
+                self._ceded = node
+                for each in older:
+                    each.ceded = node
+                trial.readmit(node, now)
+                return
 
     def _advance_retired(self, now: Instant) -> Outgoing:
         """Keep the former versions that clients still ask for, and unload the others."""
@@ -203,6 +238,8 @@ def _settings(version: Deployment, name_of: Callable[[NodeId], str]) -> dict[str
         "labels": ", ".join(sorted(placement.labels)),
         "operator": placement.operator,
         "accelerator": constraints.accelerator,
+        "GPUs": str(constraints.gpus or ""),
+        "GPU memory": f"{constraints.gpu_memory_mb} MiB" if constraints.gpu_memory_mb else "",
         "spread": placement.spread,
         "sunlit": "yes" * placement.sunlit,
         "only in region": "yes" * constraints.only_in_region,

@@ -10,7 +10,9 @@ import numpy as np
 
 from meshd.apps.serving.model_calls import Reply
 from meshd.apps.serving.worker.tensors import pack_tensors, unpack_tensors
+from meshd.core.gpus import GPU_MEMORY_LIMIT
 from meshd.host.workers.child.arrays import Array
+from meshd.host.workers.child.limits import GpuMemoryError
 from meshd.host.workers.child.onnx import run_session, select_inputs
 from protocols.errors import MeshError
 
@@ -64,6 +66,10 @@ class FrameModel:
             return Reply(data=pack_tensors(outputs), compute_ns=compute_ns)
         except MeshError as error:
             return Reply(code=error.code, message=error.message)
+        except GpuMemoryError:
+            return Reply(
+                code=GPU_MEMORY_LIMIT, message="this frame needs more memory than its GPU has free"
+            )
         except MemoryError:  # fail only this frame, or its retries would take down every replica
             return Reply(code="memory-limit", message="this frame needs more than --memory allows")
 

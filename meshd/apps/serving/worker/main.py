@@ -30,6 +30,7 @@ from meshd.apps.serving.model_calls import (
 from meshd.host.workers.child import limits
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError
+from protocols.gpus import GPU_ACCELERATORS
 from protocols.jobspec import CPU
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class _ModelHost:
     def __init__(self) -> None:
         self._model: Any = None
         self._memory_bytes = 0
+        self._gpu_memory_mb = 0
         self._limits = ExitStack()
 
     def answer(self, call: Call) -> Reply:
@@ -50,6 +52,8 @@ class _ModelHost:
             return self._dispatch(call)
         except MeshError as error:
             return Reply(error.code, error.message)
+        except limits.GpuMemoryError:
+            return Reply(*limits.out_of_gpu_memory(self._gpu_memory_mb))
         except MemoryError:
             return Reply(*limits.out_of_memory(self._memory_bytes))
 
@@ -96,6 +100,7 @@ class _ModelHost:
         A satellite that only runs a stage therefore needs no tokenizer installed.
         """
         self._memory_bytes = call.memory_bytes
+        self._gpu_memory_mb = call.gpus.memory_mb
         path = Path(call.path)
         if call.kind == "vocabulary":
             from meshd.apps.serving.worker.conversation import Conversation
@@ -116,6 +121,8 @@ class _ModelHost:
 
         offered = call.accelerators if call.kind == "onnx" else ()  # KV caches live in CPU memory
         choices = choose_accelerators(call.accelerator, offered)
+        if call.gpus.gpus:
+            choices = tuple(each for each in choices if each in GPU_ACCELERATORS) or ("cuda",)
         if choices == (CPU,):  # GPU drivers map far more than they use, so they get no rlimit
             self._limits.enter_context(limits.memory(call.memory_bytes))
         session = first_session(path, choices)

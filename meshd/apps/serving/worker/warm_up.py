@@ -54,7 +54,7 @@ def warm_up(session: Any, *, takes_tokens: bool) -> None:
                 failures.append(error.with_traceback(None))
     if is_decisive:
         if isinstance(failures[0], MemoryError):
-            raise MemoryError
+            raise failures[0]
         raise MeshError("bad-model", f"a trial on ones and zeros failed: {failures[0].message}")
 
 

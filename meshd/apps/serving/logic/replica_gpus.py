@@ -1,0 +1,23 @@
+"""Decide which GPUs a replica claims from its node, and which replicas share a claim."""
+
+from protocols.gpus import GPU_ACCELERATORS, GpuDemand
+from protocols.serve import Load
+
+GPUS_TAKEN = "gpus-taken"
+"""The code of a replica that finds no room on its node's GPUs, even once its shards have ended."""
+
+
+def demand_of(accelerator: str | None, gpus: int | None, memory_mb: int | None) -> GpuDemand:
+    """Return the GPUs that each replica of a model needs. CUDA and TensorRT imply a whole one."""
+    if memory_mb:
+        return GpuDemand(1, memory_mb)
+    return GpuDemand(gpus or int(accelerator in GPU_ACCELERATORS))
+
+
+def sharing_key(load: Load, demand: GpuDemand) -> tuple[int, GpuDemand]:
+    """Return a key that is equal for the replicas on a node that use one claim together.
+
+    The versions of a model share its whole GPUs, so that an update needs no second one. Each
+    version reserves its own part of a GPU.
+    """
+    return load.spec.id if demand.memory_mb else load.model_id, demand
