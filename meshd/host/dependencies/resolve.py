@@ -236,7 +236,7 @@ def _pack(distributions: list[Path], local: set[str], cache: Path) -> list[Resol
             write_atomically(entry, msgspec.json.encode(wheels))
         else:
             on_packed(package.size)
-        for path in (entry, *(wheel.path for wheel in wheels)):
+        for path in (entry, *(Path(wheel.path) for wheel in wheels)):
             os.utime(path)
         return wheels
 
