@@ -410,6 +410,25 @@ def test_a_revoked_node_loses_its_links_and_is_not_dialled_soon() -> None:
 # --- work -------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(("gpus", "quota"), [(6, 2), (2, 1)])
+def test_a_foreign_operator_gets_a_third_of_the_gpus_or_one(gpus: int, quota: int) -> None:
+    trust = trusting(ME, ACME, RIVAL, mine=ACME.certify(ME))
+    trust.handle(Started(), T0)
+    foreigner = NodeId("foreigner")
+    refusal_of(trust, foreigner, presence(foreigner, RIVAL.certify(foreigner)))
+    policy = WorkPolicy(slots=32, kinds=("command",), gpus=(1_000,) * gpus)
+    runner = new_runner(lone_context(ME), policy, trust=trust)
+
+    def code(shard: int, count: int) -> str:
+        work = ("command", None, (), (), ("true",), Limits(gpus=count))
+        offer = Offer(JobId("j"), shard, 1, *work, SECOND, MINUTE, EVER, 0)
+        mail = runner.on_offer(foreigner, offer, T0)[-1]
+        return getattr(protocols.JOB.decode(mail.payload), "code", "")  # type: ignore[union-attr]
+
+    assert code(9, quota + 1) == "wider-than-quota"
+    assert [code(shard, 1) for shard in range(quota + 1)] == [""] * quota + ["foreign-share"]
+
+
 @pytest.mark.parametrize(("slots", "quota"), [(6, 2), (2, 1), (1, 1)])
 def test_a_foreign_operator_gets_a_third_of_the_slots_or_one(slots: int, quota: int) -> None:
     trust = trusting(ME, ACME, RIVAL, mine=ACME.certify(ME))

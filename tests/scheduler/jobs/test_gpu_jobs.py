@@ -25,6 +25,7 @@ from sim.engine.modelled_residents import resident_command
 from sim.world import World
 from sim.world_options import WorldOptions
 from tests.scheduler.residents.resident_fleet import Fleet
+from tests.sim.metrics.small_runs import run
 from tests.sim.sample_worlds import LIGHT, START
 
 ONE = Limits(gpus=1, wall_s=1_000)
@@ -149,7 +150,19 @@ def test_every_tiny_shard_of_a_batch_gets_its_own_grant():
     job = fleet.submit(shards=150, seconds=0.002)
     fleet.wait(3)
     assert fleet.status(job) == "completed" and not fleet.world.job(job).replaced
-    assert {(name, run.gpus) for name, _, run in fleet.seen(RunShard)} == {("b", GpuGrant((0,)))}
+    assert {(name, order.gpus) for name, _, order in fleet.seen(RunShard)} == {
+        ("b", GpuGrant((0,)))
+    }
+
+
+def test_a_user_is_charged_for_the_slots_that_a_gpu_stands_for():
+    fleet = GpuFleet(a=2)
+    fleet.world.submit("a", fleet.spec(), user="ann")
+    fleet.world.submit("a", fleet.spec(Limits()), user="bob")
+    fleet.wait(1)
+    shares = fleet.world.node("a").scheduler.coordinator._waits.queue.shares
+    ann, bob = (shares.used_ns(f"{fleet.world.host('a').id}/{user}") for user in ("ann", "bob"))
+    assert (ann, bob) == (20 * SECOND, 10 * SECOND)
 
 
 @pytest.mark.parametrize("at", ["a", "b"])
@@ -177,9 +190,9 @@ def test_a_model_on_cuda_takes_a_gpu_except_on_a_node_of_the_previous_release(ke
     job = fleet.submit(**{"limits": Limits(), "kind": "onnx", "shards": 16, "seconds": 1.0} | keys)
     fleet.wait(18)
     assert fleet.status(job) == "completed"
-    runs = [(name, run) for name, _, run in fleet.seen(RunShard)]
-    assert {(name, bool(run.gpus)) for name, run in runs} == set(granted.items())
-    assert all(run.options.accelerator != "cpu" for _, run in runs if run.gpus)
+    runs = [(name, order) for name, _, order in fleet.seen(RunShard)]
+    assert {(name, bool(order.gpus)) for name, order in runs} == set(granted.items())
+    assert all(order.options.accelerator != "cpu" for _, order in runs if order.gpus)
 
 
 def test_a_model_for_any_accelerator_runs_on_the_cpu_while_the_gpu_is_claimed():
@@ -312,3 +325,25 @@ def test_a_resident_program_moves_off_a_sick_gpu_without_a_failure():
     fleet.wait(10)
     assert fleet.states() == "b running 1" and not fleet.shown()["b"].restarts
     assert fleet.holders("b") == [(), (fleet.row("b").gpu_claim,)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("free", "bc")
+@pytest.mark.parametrize(
+    "holder", ['do = "start-resident"', 'do = "serve", name = "other", estimate_s = 50']
+)
+def test_a_service_finds_the_node_whose_gpu_is_free(free, holder):
+    busy = "bc".replace(free, "")
+    on = f'"{busy}"' if "resident" in holder else f'["{busy}"]'
+    _, outcome = run(f"""
+        members = ["a", "b", "c"]
+        duration = "25s"
+        cables = [{{ between = ["a", "b"] }}, {{ between = ["a", "c"] }}]
+        node.slots = 4
+        hardware = [{{ nodes = ["b", "c"], gpus = 1 }}]
+        timeline = [
+            {{ at = "2s", from = "a", gpus = 1, on = {on}, {holder} }},
+            {{ at = "6s", from = "a", gpus = 1, do = "serve", turns = 3, every = "1s" }},
+        ]
+    """)
+    assert outcome.counters["service_turns"] == 3

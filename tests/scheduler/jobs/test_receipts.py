@@ -8,6 +8,7 @@ from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.power.supply import Usage
 from protocols import JOB
 from protocols.cid import cid_of
+from protocols.gpus import GPU_MEMORY_MB_MAX, GPUS_MAX, GpuUse
 from protocols.job import Finished
 from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt, WorkReceipt, read_receipt
 from protocols.types import SECOND, JobId, NodeId
@@ -91,3 +92,15 @@ def test_each_receipt_of_a_batch_is_proved_alone_and_no_byte_can_change(count: i
         altered = replace(report, receipt=SignedReceipt(bytes(data), each.signature))
         assert signer_of(OTHER).refusal(node, altered) == "bad-receipt"
     assert signer_of(OTHER).refusal(node, signer_of(node).renewed(replace(report, epoch=5))) == ""
+
+
+def test_the_largest_receipts_with_the_use_of_gpus_fit_and_are_signed_alone() -> None:
+    node = NodeId("n" * 64)
+    job = JobId("j" * 40)
+    big = 1 << 40
+    use = GpuUse(GPUS_MAX, 1e15, GPU_MEMORY_MB_MAX, 0.3, -273)
+    receipt = WorkReceipt(node, job, 0, big, OUT, big, big, big, big, 1.0, 1.0, "a" * 32, None, use)
+    for each in signer_of(node).sign([receipt] * 32):
+        report = Finished(job, 0, big, "ok", "", OUT, 3, SECOND, each)
+        assert signer_of(OTHER).refusal(node, JOB.decode(JOB.encode(report))) == ""
+        assert read_receipt(each) == receipt

@@ -44,6 +44,8 @@ def test_everything_that_a_program_can_see_changes_its_key():
     keys = [key(), *(key(**{name: value}) for name, value in changes.items())]
     for change in ({"input": TWO}, {"command": ("wc", "-l")}, {"more_inputs": (TWO,)}):
         keys.append(key(shards=(replace(SHARD, **change),)))
+    for limits in (Limits(gpus=1), Limits(gpus=2), Limits(gpu_memory_mb=1)):
+        keys.append(key(limits=limits))
     assert len(set(keys)) == len(keys)
 
 
