@@ -4,7 +4,8 @@ import { residents } from "../mesh.js";
 import { Go, List, Row } from "./parts.jsx";
 
 // Any other state is a failure, or the error code of a refusal.
-const ORDINARY = /^(held|ordered|fetching|proving|running|stopping|stopped(-locally)?|removing)$/;
+const ORDINARY =
+  /^(held|ordered|fetching|waiting|proving|running|stopping|stopped(-locally)?|removing)$/;
 
 const ABSENCES = { "holder-gone": "gone", "certificate-revoked": "revoked" };
 
