@@ -35,6 +35,7 @@ SECTIONS = {
     "jobspec": "Job specifications",
     "job": "Jobs",
     "receipt": "Work receipts",
+    "gpus": "Use of GPUs",
     "sketch": "Sketches",
     "runs": "Reports of runs",
     "removal": "Cancellation and removal",
