@@ -306,7 +306,7 @@ class Scheduler:
             forecast_end=self.loads.forecast_end,
         )
         self.gpus = GpuLender(runner, context.cluster.pace)
-        runner.settle_claims = self.gpus.settle
+        runner.settle_claims = self.gpus.settle_waiting
         self.loads.measure_own = runner.bidder.condition
         if policy.announces_condition:
             runner.beacon_publisher.announce(runner.bidder.condition)

@@ -222,7 +222,7 @@ class SlotSchedule[Key: Hashable]:
         task.gpu_share = self.gpus.share_of(loan)
 
     def weight_of(self, task: SlotTask) -> float:
-        """Return a task's dominant share of the node, in slots, as in Ghodsi et al. (2011)."""
+        """Return a task's share of the node in slots, as in dominant resource fairness."""
         return max(task.size.slots, task.gpu_share * self.slots)
 
     def recount_gpus(self) -> None:
@@ -533,9 +533,8 @@ class SlotSchedule[Key: Hashable]:
                 break  # It would reserve whatever room a later task freed.
             for other in reversed(lower.copy()):
                 rest = [each for each in victims + lower if each != other]
-                if task.size.fits_in(freed.minus(running[other].size)) and self._has_gpus(
-                    task, rest
-                ):
+                has_gpus = self._has_gpus(task, rest)
+                if has_gpus and task.size.fits_in(freed.minus(running[other].size)):
                     freed = freed.minus(running[other].size)
                     lower.remove(other)
             if not lower or affords(key, victims + lower):
@@ -582,10 +581,8 @@ class SlotSchedule[Key: Hashable]:
         sick = self.gpus.faults.keys()
         running = ((key, task.loan) for key, task in self._running.items())
         harmed = [(key, GPU_SHORTAGE) for key, loan in running if loan and sick & loan.devices]
-        waiting = ((key, task.loan) for key, task in self._waiting.items())
-        return harmed + [
-            (k, code) for k, loan in waiting if loan and (code := self.gpus.refusal(loan))
-        ]
+        codes = {key: self.gpus.refusal(t.loan) for key, t in self._waiting.items() if t.loan}
+        return harmed + [(key, code) for key, code in codes.items() if code]
 
     # --- when slots are free --------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from meshd.core import GpusClaimed, GpusReleased, GrantGpus, ProbeGpu, RunShard
+from meshd.core import GpusClaimed, GpusReleased, GrantGpus, JobCancelled, ProbeGpu, RunShard
 from meshd.core.gpus import GpuGrant
 from meshd.core.job_requests import JobSubmission
 from meshd.core.residents import StartResident, StopResident
@@ -278,6 +278,21 @@ def test_a_claim_waits_for_the_running_shard_but_not_for_the_queued_ones():
     assert fleet.status(job) == "completed"
 
 
+def test_a_shard_is_handed_back_if_a_waiting_claim_gets_the_only_gpu_that_it_fits():
+    fleet = GpuFleet(a=2)
+    fleet.claim("small", GpuDemand(1, 500))
+    fleet.submit(Limits(gpu_memory_mb=400, wall_s=1_000), seconds=100.0)
+    first = fleet.submit(seconds=200.0)
+    fleet.wait(1)
+    fleet.claim("other", GpuDemand(1, 500))
+    whole = fleet.submit()
+    fleet.wait(1)
+    fleet.world.inject(fleet.world.host("a"), JobCancelled(first))
+    fleet.wait(12)
+    assert fleet.grants()[-1] == ("other", GpuGrant((1,), 500))
+    assert "[gpus-reserved]" in fleet.wait_of(whole).message
+
+
 def test_a_sick_gpu_is_withdrawn_from_a_claim_but_stays_lent_until_its_release():
     fleet = GpuFleet(a=1)
     fleet.claim("model", GpuDemand(1, 400))
@@ -332,7 +347,8 @@ def test_a_resident_program_moves_off_a_sick_gpu_without_a_failure():
 @pytest.mark.parametrize(
     "holder", ['do = "start-resident"', 'do = "serve", name = "other", estimate_s = 50']
 )
-def test_a_service_finds_the_node_whose_gpu_is_free(free, holder):
+def test_a_service_finds_the_node_whose_gpu_is_free(free, holder, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
     busy = "bc".replace(free, "")
     on = f'"{busy}"' if "resident" in holder else f'["{busy}"]'
     _, outcome = run(f"""

@@ -53,7 +53,11 @@ class GpuLender:
         effects: list[Effect] = []
         match event:
             case GpuProbed(device=device, fault=fault):
-                effects = self._withdraw(device, fault, now) if fault else self._heal(device, now)
+                if fault:
+                    effects = self._withdraw(device, fault, now)
+                elif self.pool.faults.pop(device, None):
+                    self._probes.set(device, None)
+                    self._healed_at[device] = now
                 effects.append(self._problems())
             case GpusClaimed(claim=name, demand=demand, operator=operator):
                 known = claims.get(name)
@@ -61,10 +65,16 @@ class GpuLender:
                     claims[name] = GpuLoan(demand, operator, name)
             case GpusReleased(claim=name):
                 claims.pop(name, None)
-        effects += self.settle()
-        return [*effects, *self._runner.on_gpus_changed(now), GpusChanged()]
+        effects += self._settle(now)
+        # This also counts the power of the claimed GPUs, and starts the shards that now fit.
+        return [*effects, *self._runner.on_replica_load(0, now, "gpus"), GpusChanged()]
 
-    def settle(self) -> list[Effect]:
+    def settle_waiting(self, now: Instant) -> list[Effect]:
+        """Let the claims that wait have the GPUs that shards have returned."""
+        is_settled = all(claim.is_granted for claim in self.pool.claims.values())
+        return [] if is_settled else self._settle(now)
+
+    def _settle(self, now: Instant) -> list[Effect]:
         """Grant the claims that have room now, and reserve the next free GPUs for the others."""
         pool = self.pool
         effects: list[Effect] = []
@@ -79,7 +89,7 @@ class GpuLender:
                 del pool.claims[claim.holder]
                 effects.append(GrantGpus(claim.holder, None, f"{GPU_REFUSALS[code]} [{code}]"))
         self._runner.schedule.recount_gpus()
-        return effects
+        return effects + self._runner.hand_back_stranded(now)
 
     def _withdraw(self, device: int, fault: str, now: Instant) -> list[Effect]:
         """Take a GPU out of use. It stays lent until the processes that have it have ended."""
@@ -99,12 +109,6 @@ class GpuLender:
                     reason = f"GPU {device} is withdrawn: {fault} [{GPU_SHORTAGE}]"
                     effects.append(GrantGpus(claim.holder, None, reason))
         return effects
-
-    def _heal(self, device: int, now: Instant) -> list[Effect]:
-        if self.pool.faults.pop(device, None):
-            self._probes.set(device, None)
-            self._healed_at[device] = now
-        return []
 
     def _problems(self) -> ProblemsFound:
         faults = sorted(self.pool.faults.items())

@@ -113,7 +113,7 @@ class ShardRunner:
         forecast_end: Returns how far ahead this node may forecast its power.
     """
 
-    settle_claims: Callable[[], list[Effect]]
+    settle_claims: Callable[[Instant], list[Effect]]
     """Gives free GPUs to the claims that wait for them. The node's `GpuLender` does that."""
 
     def __init__(
@@ -628,12 +628,10 @@ class ShardRunner:
         """Hand back the shards that an outage would interrupt, and start others in their slots."""
         return self._start(now) if self._outages.may_stop(self._me) else []
 
-    def on_gpus_changed(self, now: Instant) -> list[Effect]:
+    def hand_back_stranded(self, now: Instant) -> list[Effect]:
         """Hand back the shards that run on a sick GPU, and those that can no longer get GPUs."""
-        effects: list[Effect] = []
-        for lease, code in self.schedule.stranded():
-            effects += self._hand_back(lease, code, now)
-        return effects + self.on_replica_load(0, now, "gpus")
+        stranded = self.schedule.stranded()
+        return [effect for lease, code in stranded for effect in self._hand_back(lease, code, now)]
 
     def on_replica_load(self, slots: float, now: Instant, source: str = "") -> list[Effect]:
         """Count model replicas or resident programs in the load and power. They block no slot."""
@@ -665,7 +663,7 @@ class ShardRunner:
 
     def _start(self, now: Instant) -> list[Effect]:
         """Queue the shards whose inputs have arrived, and start all that have room and power."""
-        effects = self.settle_claims() if self._gpus.claims else []
+        effects = self.settle_claims(now) if self._gpus.claims else []
         for lease in self._blobs.take_ready():
             if self.held[lease].is_beside:
                 effects += self._run_beside(self.held[lease], now)
