@@ -166,7 +166,8 @@ def test_a_shard_that_is_lost_to_an_outage_says_so(is_handed_back: bool) -> None
 
 
 def test_every_reason_has_words_and_is_in_the_manual() -> None:
-    assert set(Awaited) - set(PHRASES) == {Awaited.SLOT, Awaited.PASS, Awaited.STORAGE}
+    composed = {Awaited.SLOT, Awaited.GPU, Awaited.PASS, Awaited.STORAGE}
+    assert set(Awaited) - set(PHRASES) == composed
     page = (TESTS.parent / "docs/reference/job-lifecycle.md").read_text()
     assert [reason for reason in Awaited if f"`{reason}`" not in page] == []
 
