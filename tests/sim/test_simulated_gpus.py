@@ -116,6 +116,7 @@ def test_a_gpu_that_is_lost_for_good_stays_withdrawn_after_a_crash() -> None:
         'do = "standing", on = "a" }, { do = "publish", at = "3s", from = "a", name = "x"',
         'do = "map", workers = 1',
         'do = "start-resident", on = "a"',
+        'do = "serve-model", on = "a"',
     ],
 )
 def test_every_kind_of_work_gets_its_gpus(action: str) -> None:

@@ -294,7 +294,7 @@ class FailGpu(TemporaryNodeAction, frozen=True, kw_only=True, tag="fail-gpu"):
     gpu: Annotated[int, Meta(ge=0, lt=GPUS_MAX)] = 0
     """The index of the GPU, from 0. A node without that GPU is not affected."""
     how: Literal["errors", "lost"] = "errors"
-    """With memory `errors`, a program runs on and exits with 0. A `lost` GPU crashes it."""
+    """Memory `errors` let a program run on and exit with 0, whereas a `lost` GPU crashes it."""
 
     def undo(self) -> RepairGpus:
         return RepairGpus(nodes=self.nodes)
