@@ -39,7 +39,7 @@ class GpuDemand(NamedTuple):
 
 
 class GpuUse(msgspec.Struct, frozen=True, array_like=True):
-    """What the GPUs of one run have measured. A figure that the driver lacks is None."""
+    """The measurements of the GPUs of one run. A figure that the driver lacks is None."""
 
     gpus: Annotated[int, Meta(ge=1, le=GPUS_MAX)]
     """Number of GPUs that the run had, whole or in part."""
@@ -50,7 +50,7 @@ class GpuUse(msgspec.Struct, frozen=True, array_like=True):
     utilization: Annotated[float, Meta(ge=0, le=1)] | None = None
     """The mean share of the time in which they ran a kernel."""
     temperature_c: Annotated[int, Meta(ge=-273, le=1_000)] | None = None
-    """Their highest temperature, in degrees Celsius."""
+    """The highest temperature of the GPUs, in degrees Celsius."""
 
 
 class NodeGpus(NamedTuple):

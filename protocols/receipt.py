@@ -79,7 +79,7 @@ class WorkReceipt(LastFieldOptional, frozen=True):
     root. The leaf is the hash of all encoded bytes of the receipt that precede the proof.
     """
     gpu_use: GpuUse | None = None
-    """What the run's GPUs have measured, or None if it had none.
+    """The measurements of the run's GPUs, or None if it had none.
 
     A proof must end the encoded bytes, so a receipt with this field is signed alone.
     """

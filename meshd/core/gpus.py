@@ -56,7 +56,7 @@ class GpuProbed:
 
     device: int
     fault: str = ""
-    """What is wrong with the GPU, or "" if it works."""
+    """The description of the GPU's fault, or "" if it works."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -95,7 +95,7 @@ class GpuPool:
         return gpu_share_of(loan.demand, self.sizes_mb)
 
     def choose(
-        self, loan: GpuLoan, ended: Container[GpuLoan | None] = (), barred: Container[int] = ()
+        self, loan: GpuLoan, ended: Container[GpuLoan | None] = (), excluded: Container[int] = ()
     ) -> tuple[int, ...]:
         """Return the GPUs on which a run could start now, or () if there are too few.
 
@@ -103,12 +103,12 @@ class GpuPool:
 
         Args:
             ended: The loans that are taken to be over.
-            barred: The GPUs that must not be chosen.
+            excluded: The GPUs that must not be chosen.
         """
         count, part_mb = loan.demand
         others = (each for each in self._all() if each is not loan and each not in ended)
         free_mb = self._free_mb(others, loan.operator if part_mb else None)
-        fitting = [at for at, mb in free_mb.items() if mb >= part_mb and at not in barred]
+        fitting = [at for at, mb in free_mb.items() if mb >= part_mb and at not in excluded]
         if part_mb:
             fitting.sort(key=lambda at: (free_mb[at] == self.sizes_mb[at], free_mb[at]))
         else:

@@ -46,7 +46,7 @@ class NodeRun(NamedTuple):
 
     @property
     def awaited(self) -> Awaited:
-        """What the shard waits for while it is queued."""
+        """The resource for which the shard waits while it is queued."""
         return Awaited.GPU if self.gpu_share else Awaited.SLOT
 
 

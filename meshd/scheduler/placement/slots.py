@@ -365,8 +365,8 @@ class SlotSchedule[Key: Hashable]:
     def _gpus_for(self, task: SlotTask, earmark: _Earmark, now: Instant) -> tuple[int, ...] | None:
         """Return the GPUs that a task can take now: () if it must wait, None if it needs none."""
         is_short = now + self._run_ns(task) <= earmark.until
-        barred = () if is_short else earmark.devices
-        return self.gpus.choose(task.loan, barred=barred) if task.loan else None
+        excluded = () if is_short else earmark.devices
+        return self.gpus.choose(task.loan, excluded=excluded) if task.loan else None
 
     def _earmark(self, task: SlotTask, now: Instant) -> _Earmark:
         """Reserve the GPUs that a task can have first. It then also gets the first free slot."""
