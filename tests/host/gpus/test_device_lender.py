@@ -117,7 +117,12 @@ async def test_a_search_that_hangs_finds_no_gpu(machine, monkeypatch) -> None:
 
 @pytest.mark.parametrize(
     ("level", "mechanisms"),
-    [("strict", "both"), ("basic", "namespaces"), ("strict", "landlock"), ("off", "both")],
+    [
+        ("strict", "both"),
+        pytest.param("basic", "namespaces", marks=pytest.mark.extended),
+        ("strict", "landlock"),
+        ("off", "both"),
+    ],
 )
 async def test_a_command_reaches_only_its_own_gpu(
     machine, tmp_path, monkeypatch, level: str, mechanisms: str
@@ -216,7 +221,7 @@ async def test_a_gpu_that_a_stranger_holds_is_refused_until_a_probe_finds_it_fre
         assert (await harness.command("true", gpus=FIRST)).code == "ok"
 
 
-@pytest.mark.parametrize("fault", ["lost", "hung"])
+@pytest.mark.parametrize("fault", ["lost", pytest.param("hung", marks=pytest.mark.extended)])
 async def test_a_fault_ends_a_long_run_and_spares_the_other_gpu(
     machine, tmp_path, monkeypatch, fault
 ) -> None:

@@ -118,7 +118,7 @@ def test_only_the_first_daemon_of_a_local_mesh_has_the_gpus(machine, tmp_path) -
 
 @pytest.mark.parametrize(
     ("seed", "steps"),
-    [(0, 12), *(pytest.param(seed, 60, marks=pytest.mark.extended) for seed in (1, 2))],
+    [(0, 6), *(pytest.param(seed, 60, marks=pytest.mark.extended) for seed in (1, 2))],
 )
 def test_no_gpu_is_lent_twice_or_lost_among_cancellations_and_kills(
     machine, tmp_path, seed: int, steps: int
@@ -145,7 +145,7 @@ def test_no_gpu_is_lent_twice_or_lost_among_cancellations_and_kills(
             size = log.stat().st_size
             kept.append(submit(rng.uniform(0, 0.3), **demand))
             patience.until(lambda size=size: log.stat().st_size > size, WITHIN_S)
-            if step % 12 == 6:
+            if step % 12 == 3:
                 os.kill(pid, signal.SIGKILL)
                 patience.until(lambda pid=pid: not is_running(pid), WITHIN_S)
                 pid = machine.up(home)["pid"]

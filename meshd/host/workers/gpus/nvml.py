@@ -105,15 +105,14 @@ class NvmlClient:
 
     async def _ask[T](self, request: str, kind: type[T], within_s: float) -> T:
         """Send a request and return the reply, or raise BrokenPipeError or TimeoutError."""
-        assert self._process and self._process.stdin and self._process.stdout
+        process = self._process
+        assert process and process.stdin and process.stdout
         self._is_usable = False  # After a cancellation, the next reply would be the wrong one.
         line = b""
         with move_on_after_running(within_s):
             try:
-                await self._process.stdin.send_all(f"{request}\n".encode())
-                while not line.endswith(b"\n") and (
-                    data := await self._process.stdout.receive_some()
-                ):
+                await process.stdin.send_all(f"{request}\n".encode())
+                while not line.endswith(b"\n") and (data := await process.stdout.receive_some()):
                     line += data
                 reply = msgspec.json.decode(line, type=kind)
             except trio.BrokenResourceError, trio.ClosedResourceError, msgspec.DecodeError:
