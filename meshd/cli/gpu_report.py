@@ -78,12 +78,11 @@ async def _sandbox_fault(gpu: Gpu, sandbox: Sandbox) -> str:
         try:
             await worker.start()
             await worker.send(Assignment(shard, {}, str(Path(folder, "output"))))
-            with move_on_after_running(START_S):
+            with move_on_after_running(START_S) as waiting:
                 while (reply := await worker.receive()).code == LISTENING:
                     pass
-                return reply.message
+            return f"it hangs for {START_S:g} s" if waiting.cancelled_caught else reply.message
         except (MeshError, OSError) as error:
             return str(error)
         finally:
             await worker.kill()
-    return f"it hangs for {START_S:g} s"

@@ -180,9 +180,9 @@ def read_layout(path: Path, warn: Callable[[str], None]) -> LocalLayout:
             document = replace(document, data=document.data | {"members": list(sites)})
             document = _part_for(document, _Tables, Hardware)
         tables = document.convert(_Tables)
-        for path in _modelled_keys(tables):
-            message = f"a local mesh does not act on `{path}`, since only a simulation invents GPUs"
-            warn(document.located(document.line(path), message))
+        for key in _modelled_keys(tables):
+            message = f"a local mesh does not act on `{key}`, since only a simulation invents GPUs"
+            warn(document.located(document.line(key), message))
         faults: list[KeyFault] = []
         _check_members(tables, faults)
         _check_cables(tables, faults)

@@ -206,8 +206,10 @@ class ShardRun:
     @property
     def _interruption(self) -> tuple[str, str] | None:
         """The code and message of a run that was stopped or has lost its GPU, or else None."""
+        if self.stopped:
+            return STOPPED
         failure = self.loan.failure if self.loan else None
-        return STOPPED if self.stopped else failure and (failure.code, failure.message)
+        return None if failure is None else (failure.code, failure.message)
 
     async def _assign_unloaded(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
         """Run a shard whose program the worker must load.

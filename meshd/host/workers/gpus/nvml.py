@@ -109,19 +109,21 @@ class NvmlClient:
         assert process and process.stdin and process.stdout
         self._is_usable = False  # After a cancellation, the next reply would be the wrong one.
         line = b""
-        with move_on_after_running(within_s):
-            try:
-                await process.stdin.send_all(f"{request}\n".encode())
-                while not line.endswith(b"\n") and (data := await process.stdout.receive_some()):
-                    line += data
-                reply = msgspec.json.decode(line, type=kind)
-            except trio.BrokenResourceError, trio.ClosedResourceError, msgspec.DecodeError:
-                message = "the process that asks NVML has ended; is nvidia-ml-py installed?"
-                raise BrokenPipeError(message) from None
-            self._is_usable = True
-            return reply
-        await self.close()
-        raise TimeoutError(f"NVML has not answered within {within_s:g} s")
+        broken = (trio.BrokenResourceError, trio.ClosedResourceError)
+        with move_on_after_running(within_s) as waiting, suppress(*broken):
+            await process.stdin.send_all(f"{request}\n".encode())
+            while not line.endswith(b"\n") and (data := await process.stdout.receive_some()):
+                line += data
+        if waiting.cancelled_caught:
+            await self.close()
+            raise TimeoutError(f"NVML has not answered within {within_s:g} s")
+        try:
+            reply = msgspec.json.decode(line, type=kind)
+        except msgspec.DecodeError:
+            message = "the process that asks NVML has ended; is nvidia-ml-py installed?"
+            raise BrokenPipeError(message) from None
+        self._is_usable = True
+        return reply
 
 
 async def cuda_fault(gpus: Sequence[Gpu], *options: str) -> str:
@@ -141,12 +143,13 @@ async def cuda_fault(gpus: Sequence[Gpu], *options: str) -> str:
         return f"CUDA cannot be tried: {error}"
     assert process.stderr is not None
     try:
-        with move_on_after_running(START_S):
+        with move_on_after_running(START_S) as waiting:
             if await process.wait() in (0, cuda_check.NO_LIBRARY_STATUS):
                 return ""
-            lines = bytes(await process.stderr.receive_some()).decode(errors="replace").splitlines()
-            return ": ".join(["CUDA does not start", *lines[-1:]])
-        return f"CUDA has not started within {START_S:g} s"
+            errors = bytes(await process.stderr.receive_some()).decode(errors="replace")
+        if waiting.cancelled_caught:
+            return f"CUDA has not started within {START_S:g} s"
+        return ": ".join(["CUDA does not start", *errors.splitlines()[-1:]])
     finally:
         await _end(process)
 
@@ -154,7 +157,7 @@ async def cuda_fault(gpus: Sequence[Gpu], *options: str) -> str:
 async def _end(process: trio.Process) -> bool:
     """Kill a process and close its pipes, and return whether it has ended."""
     process.kill()
-    with trio.move_on_after(_DEATH_S, shield=True):
+    with trio.CancelScope(shield=True), trio.move_on_after(_DEATH_S):
         for pipe in filter(None, (process.stdin, process.stdout, process.stderr)):
             await pipe.aclose()
         await process.wait()
