@@ -40,7 +40,10 @@ def gpu_metrics(states: Sequence[GpuState]) -> Iterator[Metric]:
         if state.energy.total_j is not None:
             energy.add_metric((state.gpu.uuid,), state.energy.total_j)
     yield energy
+    yield from _gauges(states)
 
+
+def _gauges(states: Sequence[GpuState]) -> Iterator[Metric]:
     def labelled(
         name: str, about: str, label: str, value_of: Callable[[GpuState], float | None]
     ) -> Metric:

@@ -35,7 +35,7 @@ class Gpu(NamedTuple):
     """One GPU of this machine."""
 
     number: int
-    """Its index in NVML and `nvidia-smi`, which need not be the number in `device`."""
+    """The GPU's index in NVML and `nvidia-smi`, which need not be the number in `device`."""
     uuid: str
     name: str
     memory_mb: int

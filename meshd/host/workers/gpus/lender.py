@@ -84,11 +84,11 @@ class DeviceLoan:
 
 @dataclass(slots=True, eq=False)
 class GpuState:
-    """What a daemon knows about one of its GPUs."""
+    """The health, the readings and the loans of one of a daemon's GPUs."""
 
     gpu: Gpu
     fault: str = ""
-    """What is wrong with the GPU, or "" if it works. Only a probe clears it."""
+    """A description of the GPU's fault, or "" if it works. Only a probe clears it."""
     reading: GpuReading = field(default_factory=GpuReading)
     energy: EnergyCount = field(default_factory=EnergyCount)
     known_errors: int | None = None
