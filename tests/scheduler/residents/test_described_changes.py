@@ -19,6 +19,8 @@ BASE = JobSpec(
 )
 
 WORDS = {
+    "gpus": "GPUs",
+    "gpu_memory_mb": "GPU memory",
     "kind": "program",
     "function": "program",
     "command": "program",

@@ -110,7 +110,7 @@ def test_its_load_adds_to_that_of_model_replicas(monkeypatch: pytest.MonkeyPatch
     node = world.node("b")
     loads = []
     supply = type(node.scheduler.runner.supply)
-    monkeypatch.setattr(supply, "set_replica_load", lambda _, slots, now: loads.append(slots))
+    monkeypatch.setattr(supply, "set_replica_load", lambda _, slots, *__: loads.append(slots))
     for event in (ReplicaLoadChanged(0.25), ResidentLoadChanged(0.5), ReplicaLoadChanged(0)):
         node.handle(event, world.now)
     assert loads == [0.25, 0.75, 0.5]
