@@ -26,7 +26,7 @@ from meshd.apps.serving.model_calls import (
 from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import MODEL_FILE, model_worker_with
 from meshd.core import ReplicaLoadChanged
-from meshd.core.gpus import GpuGrant
+from meshd.core.gpus import GPU_SHORTAGE, GpuGrant
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.timeouts import real_now
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
@@ -150,6 +150,7 @@ class LoadedPart:
         self._claims = claims
         self._demand = demand_of(load.accelerator, load.gpus, load.gpu_memory_mb)
         self._claim_key = sharing_key(load, self._demand)
+        self._grant: GpuGrant | None = None
         self._wait = ""
         """What the replica waits for before it can load, or ""."""
         self._queue = RequestQueue[_Queued]()
@@ -211,6 +212,7 @@ class LoadedPart:
         self._wait = f"{node.config.name}: it waits for a running shard to free a GPU"[:TEXT_MAX]
         operator = node.trust.operator_of(self.controller) or ""
         async with self._claims.holding(self._claim_key, self._demand, operator) as grant:
+            self._grant = grant
             self._wait = ""
             yield grant
 
@@ -309,6 +311,8 @@ class LoadedPart:
         size = self._fill_batch()
         frames = [work for _, work, _ in self._running if isinstance(work, Infer)]
         reply = await worker.ask(RunFrames([frame.inputs for frame in frames]))
+        if self._grant and not await self._context.gpus.are_sound(self._grant):
+            raise MeshError(GPU_SHORTAGE, "its GPU is faulty")
         self._batches = reply.batches
         if self._spec.vocabulary is not None:
             fitting = size * EMBEDDING_BATCH_NS // max(1, real_now() - began)

@@ -9,16 +9,20 @@ import pytest
 from msgspec.structs import replace
 
 from meshd.apps.serving import model_worker
+from meshd.apps.serving.logic import controller
+from meshd.apps.serving.model_calls import OpenModel, Reply, RunFrames
 from meshd.apps.serving.models.package import package_onnx
 from meshd.apps.serving.schema import ServedModel, ServeRequest, UpdateModelRequest
+from meshd.client import Mesh
 from meshd.core import SkyRulesChanged
 from meshd.examples import DIGITS
 from meshd.host.config import Config
 from protocols.features import V12
+from protocols.gpus import GpuDemand
 from protocols.types import SECOND
 from sim.drivers.heap.discrete_event import NodeMesh
 from sim.scenario.actions import FailGpu, Infer, ServeModel, Submit
-from tests.apps.serving.serving_daemons import serve, star
+from tests.apps.serving.serving_daemons import IMAGES, in_thread, serve, star
 from tests.apps.serving.simulated_models import constrain, hosts_of, simulate, triangle
 from tests.daemon.conftest import until
 from tests.host.gpus.imitated_gpus import ImitatedGpus, hold
@@ -182,3 +186,32 @@ async def test_a_worker_sees_only_its_own_gpu_and_never_falls_back_to_the_cpu(
         assert visible_to_workers()[1] in machine.uuids
         machine.set(machine.uuids.index(visible_to_workers()[1]), "lost")
         await until(lambda: station.api.models.served_model("slow").code == "gpu-shortage")
+
+
+@pytest.mark.linux("NVIDIA's driver")
+async def test_an_answer_from_a_sick_gpu_is_computed_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    machine = ImitatedGpus(tmp_path / "machine")
+    machine.patch(monkeypatch)
+    ask = model_worker.ModelWorker.ask
+    used: list[str] = []
+
+    async def ask_on_the_cpu(worker: model_worker.ModelWorker, call: Any) -> Reply:
+        if isinstance(call, OpenModel):
+            call = replace(call, accelerator="cpu", gpus=GpuDemand())
+        reply = await ask(worker, call)
+        if isinstance(call, RunFrames):
+            used.append(psutil.Process(worker.pid).environ()["CUDA_VISIBLE_DEVICES"])
+            machine.set(machine.uuids.index(used[0]), "errors")
+        return reply
+
+    monkeypatch.setattr(model_worker.ModelWorker, "ask", ask_on_the_cpu)
+    monkeypatch.setattr(controller, "LOAD_RETRY_NS", 0)
+    async with star(tmp_path) as (group, station):
+        group.shared.standalone = True
+        group.join(station, await group.up("sat", Config(name="sat", accelerator=("cuda",))))
+        await until(lambda: len(station.node.cluster.directory.members) == 2)
+        await serve(station, package_onnx(DIGITS / "digits.onnx"), "digits", gpus=1)
+        (answer,) = await in_thread(lambda: list(Mesh(station.home).infer("digits", IMAGES[:1])))
+    assert not answer.error and sorted(used) == sorted(machine.uuids)
