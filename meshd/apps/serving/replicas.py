@@ -152,7 +152,7 @@ class LoadedPart:
         self._claim_key = sharing_key(load, self._demand)
         self._grant: GpuGrant | None = None
         self._wait = ""
-        """What the replica waits for before it can load, or ""."""
+        """The reason why the replica cannot load yet, or ""."""
         self._queue = RequestQueue[_Queued]()
         self._running: list[_Queued] = []
         """The requests that have left the queue, which `abandon` rejects if the worker fails."""

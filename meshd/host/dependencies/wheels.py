@@ -58,7 +58,8 @@ class InstalledPackage(NamedTuple):
             local |= {scripts / each.name for each in distribution.entry_points.select(group=group)}
         files = distribution.files or ()
         members = []
-        for path in {Path(os.path.normpath(dist_info.parent / file)) for file in files} - local:
+        paths = {Path(os.path.normpath(dist_info.parent / file)) for file in files}
+        for path in sorted(paths - local, key=str):
             body = script_body(path) if path.parent == scripts else None
             content = Content.of(path if body is None else PLACEHOLDER + body)
             mode = 0o755 if path.stat().st_mode & 0o100 else 0o644

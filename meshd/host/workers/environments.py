@@ -101,7 +101,7 @@ _LAYER_PREFIX = ".meshd-layer-"
 """Start of the name of the file by which an environment names a layer. The layer's key follows."""
 
 _NOUN = "Python environment"
-"""What error messages call an environment, or one of its layers."""
+"""The name of an environment, or of one of its layers, in error messages."""
 
 _OWN_FILE = re.compile(rf"{_SIZE_FILE}|{CHECKSUMS_FILE}|pyvenv\.cfg|\.meshd-.*")
 """Pattern of the files at the top of an environment that belong to no wheel."""
