@@ -35,7 +35,7 @@ DOCUMENTED = {
     "msgspec": "structs",
     "numpy": "polynomial typing",
     "onnxruntime": "capi",  # Its manual's examples import the exceptions from there.
-    "packaging": "markers requirements specifiers tags utils",
+    "packaging": "markers requirements specifiers tags utils version",
     "prometheus_client": "core registry",
     "rich": "console text",
     "scipy": "integrate optimize sparse sparse.csgraph spatial special",

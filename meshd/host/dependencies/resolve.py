@@ -16,6 +16,7 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 import msgspec
+from packaging.utils import parse_wheel_filename
 from packaging.version import Version
 
 from meshd.base.distribution import install_command
@@ -207,8 +208,7 @@ def _local_packages(lock: str, wheels: list[str]) -> set[str]:
     offered: set[tuple[str, Version]] = set()
     for wheel in wheels:
         with suppress(ValueError):
-            name, version, *_ = wheel.split("-")
-            offered.add((normalised(name), Version(version)))
+            offered.add(parse_wheel_filename(wheel)[:2])
     locked = re.findall(r"^([a-z0-9-]+)==([^\s;]+)", lock, re.MULTILINE)
     return {name for name, version in locked if (name, Version(version)) in offered}
 
