@@ -107,7 +107,8 @@ class AccessProfile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for part in ("slot", "queue"):
             median = getattr(self, f"{part}_median_ms")
             if not median <= getattr(self, f"{part}_p95_ms") <= SPREAD_MAX * median:
-                upper, middle = f"{part}_p95_ms", f"{part}_median_ms"
+                upper = f"{part}_p95_ms"
+                middle = f"{part}_median_ms"
                 message = t"{upper:key} must be 1 to {SPREAD_MAX:g} times {middle:key}"
                 raise ValueError(keyed(message))
         if (self.edge_spike_ms or self.edge_loss) and not self.edge_ms:
@@ -119,7 +120,8 @@ class AccessProfile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for name in RANGED:
             low, high = self.range_of(name, 1.0)
             if low > high or bool(low) != bool(high):
-                lower, upper = f"{name}_low", f"{name}_high"
+                lower = f"{name}_low"
+                upper = f"{name}_high"
                 message = t"give both {lower:key} and a {upper:key} that is not below it"
                 raise ValueError(keyed(message))
 
