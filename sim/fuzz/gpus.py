@@ -11,7 +11,7 @@ from meshd.base.units import parse_duration
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
 from protocols.types import SECOND
 from sim.faults.registry import GPU_FAULTS, FaultScope
-from sim.scenario.actions import GpuAction, MapCalls, Serve, ServeModel
+from sim.scenario.actions import Action, GpuAction, MapCalls, Serve, ServeModel
 from sim.scenario.actions.residents import ResidentVersionAction
 from sim.scenario.craft import craft_of
 from sim.scenario.hardware import GPU_MEMORY_MB
@@ -43,7 +43,7 @@ def with_gpus_and_faults(rng: Random, scenario: Scenario, faults: Counter[str]) 
     has_lasting = rng.random() < 1 / 3
     gpus = most + LASTING_GPUS * has_lasting
     jobs = tuple(_asking(rng, job, most) for job in scenario.jobs)
-    timeline = []
+    timeline: list[Action] = []
     for action in scenario.timeline:
         if isinstance(action, Serve | MapCalls):
             timeline.append(_asking(rng, action, 1))
