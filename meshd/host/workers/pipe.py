@@ -126,6 +126,8 @@ class Assignment(NamedTuple):
     """The further files of a command that is a resident program."""
     lent: LentFiles | None = None
     """The further files of a command beside a resident program."""
+    variables: dict[str, str] | None = None
+    """The environment of a command. With its image's and its GPUs', it can exceed a job's limit."""
 
 
 _assignments: msgspec.msgpack.Decoder[Assignment | None] = msgspec.msgpack.Decoder(

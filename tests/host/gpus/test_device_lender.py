@@ -21,6 +21,7 @@ from meshd.host.workers.pool import WorkerPool
 from meshd.host.workers.sandbox import policy
 from meshd.host.workers.sandbox.policy import Sandbox
 from meshd.host.workers.sandbox.support import kernel_support
+from protocols.bounds import ENV_SIZE
 from protocols.jobspec import RunOptions
 from tests import patience
 from tests.host.gpus.imitated_gpus import MEMORY_MB, ImitatedGpus, hold
@@ -160,7 +161,8 @@ async def test_a_command_reaches_only_its_own_gpu(
 async def test_an_image_gets_its_gpu_and_the_driver_read_only(machine, tmp_path) -> None:
     if obstacle := Sandbox("strict").image_obstacle:
         pytest.skip(obstacle)
-    image = busybox(Env=["CUDA_VISIBLE_DEVICES=0,1", "LD_LIBRARY_PATH=/own", "PATH=/bin"])
+    many = [f"V{number}=set" for number in range(ENV_SIZE)]
+    image = busybox(Env=["CUDA_VISIBLE_DEVICES=0,1", "LD_LIBRARY_PATH=/own", "PATH=/bin", *many])
     files = [*map(str, machine.devices), "/proc/self/comm", "/proc/sys/kernel/hostname"]
     files += ["/meshd-driver/new", "/meshd-driver/libcuda.so.1"]
     look = ("sh", "-c", f"{LOOK} echo $LD_LIBRARY_PATH /meshd-driver/*", "sh", *files)
@@ -172,6 +174,16 @@ async def test_an_image_gets_its_gpu_and_the_driver_read_only(machine, tmp_path)
         ]
         assert not harness.logged
         assert (await harness.output(image, *look)).split() == ["[]", "/own", "/meshd-driver/*"]
+
+
+async def test_a_job_with_the_most_variables_still_gets_that_of_the_gpus(machine, tmp_path) -> None:
+    full = RunOptions(env={f"V{number}": "set" for number in range(ENV_SIZE)})
+    show = ("sh", "-c", "echo $V63 [$CUDA_VISIBLE_DEVICES]")
+    async with lending(tmp_path) as harness:
+        without = await harness.command(*show, given_options=full)
+        assert without.data == b"set []\n", without
+        lent = await harness.command(*show, gpus=FIRST, given_options=full)
+        assert lent.data == f"set [{machine.uuids[0]}]\n".encode(), lent
 
 
 async def test_a_run_ends_only_once_its_gpu_is_free_and_reports_its_use(tmp_path) -> None:

@@ -293,7 +293,7 @@ class Worker:
         files = FileWatch(shard, folder, output)
         try:
             if is_command:
-                shard = command.with_node_name(shard, assignment.node_name)
+                shard = command.with_variables(assignment)
                 confinement = assignment.confinement
                 lent = assignment.lent
                 command.run(shard, folder, output, files, confinement, self._control, lent)
@@ -319,7 +319,7 @@ class Worker:
         """Run a resident program until it ends. It has no result to collect."""
         resident = assignment.resident
         assert resident is not None
-        shard = command.with_node_name(assignment.shard, assignment.node_name)
+        shard = command.with_variables(assignment)
         folder = self._run_folder
         folder.prepare(shard, blobs)
         lasting = Path(os.fsdecode(resident.folder))
