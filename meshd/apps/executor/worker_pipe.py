@@ -25,6 +25,28 @@ _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
 """The exceptions that trio raises when a local socket has been reset or closed."""
 
 
+class _FrameEnds:
+    """Follows a stream of frames, to tell which of its chunks complete one."""
+
+    def __init__(self) -> None:
+        self._header = b""
+        """The bytes that have arrived of the next frame's header."""
+        self._left = 0
+        """Number of bytes that the current frame's payload still lacks."""
+
+    def are_in(self, chunk: bytes) -> bool:
+        """Take the next chunk of the stream, and return whether a frame ends in it."""
+        data = self._header + chunk
+        offset = self._left
+        has_end = 0 < offset <= len(data)
+        while offset + HEADER.size <= len(data):
+            offset += HEADER.size + HEADER.unpack_from(data, offset)[1]
+            has_end |= offset <= len(data)
+        self._header = data[offset:]
+        self._left = max(0, offset - len(data))
+        return has_end
+
+
 class WorkerPipe:
     """The daemon's end of a worker's pipe, with those methods of a `MeshStream` that relays use.
 
@@ -54,6 +76,7 @@ class WorkerPipe:
         self._splitter = FetchSplitter()
         self._is_unharmed = is_unharmed
         self._gpus = gpus
+        self._frame_ends = _FrameEnds()
         self._cleared = kernel_counts()
         """The kernel's counters up to which the worker's calls are known to be unharmed."""
 
@@ -72,8 +95,8 @@ class WorkerPipe:
             if not await self._is_unharmed(self._cleared, counts):
                 return b""
             self._cleared = counts
-        # A full segment is nearly always the middle of a large result, whose end gets the check.
-        if self._gpus and 0 < len(data) < SEGMENT_BYTES_MAX:
+        # A reading takes milliseconds, so the middle of a large frame goes without one.
+        if self._gpus and (self._frame_ends.are_in(data) or 0 < len(data) < SEGMENT_BYTES_MAX):
             return data if await self._context.gpus.are_sound(self._gpus) else b""
         return data
 
