@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
-from msgspec import Meta
+from msgspec import Meta, UnsetType
 
 GPUS = "gpus."
 """Prefix of the feature `gpus.COUNT.MB`: a node's healthy GPUs, and the memory of the largest."""
@@ -25,6 +25,10 @@ GPU_MEMORY_MB_MAX = 16_777_216
 FEATURE_LISTS_MAX = 1_024
 """Size of the LRU cache that maps a node's features to the GPUs that they advertise."""
 
+GpuCount: TypeAlias = Annotated[int, Meta(ge=0, le=GPUS_MAX)]
+PositiveGpuCount: TypeAlias = Annotated[int, Meta(ge=1, le=GPUS_MAX)]
+GpuMemory: TypeAlias = Annotated[int, Meta(ge=1, le=GPU_MEMORY_MB_MAX)]
+
 
 class GpuDemand(NamedTuple):
     """The GPUs that one run needs: none, some whole ones, or a part of one."""
@@ -32,6 +36,22 @@ class GpuDemand(NamedTuple):
     gpus: int = 0
     memory_mb: int = 0
     """The mebibytes of a part of one GPU, or 0 for whole GPUs."""
+
+    @classmethod
+    def of(cls, gpus: int | UnsetType | None, memory_mb: int | UnsetType | None) -> GpuDemand:
+        """Return the demand of the keys `gpus` and `gpu_memory_mb`, of which the latter wins."""
+        return cls(1, memory_mb) if memory_mb else cls(gpus or 0)
+
+    def share_of(self, sizes_mb: Sequence[int]) -> float:
+        """Return the run's share, from 0 to 1, of a node's GPUs with these amounts of memory.
+
+        A part of a GPU counts by its share of the memory of the smallest GPU that can hold it.
+        """
+        if not (self.gpus and sizes_mb):
+            return 0.0
+        fitting = (size_mb for size_mb in sizes_mb if size_mb >= self.memory_mb)
+        part = self.memory_mb / min(fitting, default=self.memory_mb) if self.memory_mb else 1
+        return min(1.0, self.gpus * part / len(sizes_mb))
 
     def describe(self) -> str:
         """Return words such as "2 GPUs" or "4,096 MB of a GPU"."""
@@ -41,7 +61,7 @@ class GpuDemand(NamedTuple):
 class GpuUse(msgspec.Struct, frozen=True, array_like=True):
     """The measurements of the GPUs of one run. A figure that the driver lacks is None."""
 
-    gpus: Annotated[int, Meta(ge=1, le=GPUS_MAX)]
+    gpus: PositiveGpuCount
     """Number of GPUs that the run had, whole or in part."""
     energy_j: Annotated[float, Meta(ge=0, le=1e15)] | None = None
     """Energy that they used, in joules. A part of a GPU gets its share of the memory."""

@@ -39,7 +39,7 @@ from protocols.bounds import (
     WorkNanoseconds,
 )
 from protocols.files import FileName
-from protocols.gpus import GPUS_MAX
+from protocols.gpus import GpuCount
 from protocols.guard import InputsDigest, Members
 from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOptions
 from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt
@@ -50,7 +50,6 @@ from protocols.sketch import Sketch
 OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
 """The CID of the tar archive of a program's other files in `out/`, or () if it left none."""
 
-GpuCount: TypeAlias = Annotated[int, Meta(ge=0, le=GPUS_MAX)]
 Cores: TypeAlias = Annotated[int, Meta(ge=1, le=SLOTS_MAX)]
 """The number of slots that one shard occupies."""
 

@@ -24,7 +24,7 @@ from protocols import Codec
 from protocols.appended import LastFieldOptional
 from protocols.bounds import Cid_, Code, Count, Name, Nanoseconds, Node_, Text
 from protocols.features import MODEL_NAME_MAX
-from protocols.gpus import GPU_MEMORY_MB_MAX, GPUS_MAX
+from protocols.gpus import GpuMemory, PositiveGpuCount
 from protocols.jobspec import Accelerator
 from protocols.stream import Number
 from protocols.types import Cid, NodeId
@@ -66,8 +66,6 @@ Position: TypeAlias = Annotated[int, Meta(ge=0, le=CONTEXT_MAX)]
 
 TokenId: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 24)]
 Tensors: TypeAlias = Annotated[bytes, Meta(max_length=TENSORS_BYTES_MAX)]
-GpuCount: TypeAlias = Annotated[int, Meta(ge=1, le=GPUS_MAX)]
-GpuMebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=GPU_MEMORY_MB_MAX)]
 Amount: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 
 
@@ -151,11 +149,11 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
 
     Omitted if it is the `id` of `spec`.
     """
-    gpus: GpuCount | None = None
+    gpus: PositiveGpuCount | None = None
     """Number of GPUs that the replica has for itself. The default is one on "cuda" or "tensorrt",
     and otherwise none. Only a node with the feature "v12" gets this field or the next.
     """
-    gpu_memory_mb: GpuMebibytes | None = None
+    gpu_memory_mb: GpuMemory | None = None
     """The part of one GPU's memory that the replica reserves and may use, in mebibytes."""
 
     @property

@@ -5,7 +5,7 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from protocols.gpus import GPU_MEMORY_MB_MAX, GPUS_MAX
+from protocols.gpus import GpuCount, GpuMemory
 from protocols.transfer_budget import TRANSFER_MEMORY_MB, TRANSFER_MEMORY_MB_MAX
 
 NodeSelector: TypeAlias = str | tuple[str, ...]
@@ -16,8 +16,6 @@ LinkRate: TypeAlias = Annotated[float, Meta(ge=1, le=1e15)]
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
 Mebibytes: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 30)]
 MemorySize: TypeAlias = Annotated[int, Meta(ge=16, le=1_048_576)]
-GpuCount: TypeAlias = Annotated[int, Meta(ge=0, le=GPUS_MAX)]
-GpuMemory: TypeAlias = Annotated[int, Meta(ge=1, le=GPU_MEMORY_MB_MAX)]
 TransferMemory: TypeAlias = Annotated[int, Meta(ge=TRANSFER_MEMORY_MB, le=TRANSFER_MEMORY_MB_MAX)]
 Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
 Labels: TypeAlias = Annotated[tuple[Label, ...], Meta(max_length=32)]

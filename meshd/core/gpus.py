@@ -27,6 +27,12 @@ GPU_REFUSALS = {
 }
 """The description of each reason why a run cannot have GPUs, by its code."""
 
+WHOLE_SAMPLE_S = 1.0
+"""Interval between two readings of a GPU that is lent as a whole."""
+
+IDLE_SAMPLE_S = 10.0
+"""Interval between two readings of a GPU that is not lent."""
+
 RESIDENT_CLAIM = "resident."
 """Prefix of the names of resident programs' claims, which the node makes and answers itself."""
 

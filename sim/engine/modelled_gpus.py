@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.core import Event, GpuProbed
-from meshd.core.gpus import GpuGrant
+from meshd.core.gpus import IDLE_SAMPLE_S, WHOLE_SAMPLE_S, GpuGrant
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from protocols.features import ACCELERATOR
 from protocols.gpus import GpuUse
@@ -25,12 +25,6 @@ FAULT_TEXTS: dict[GpuFault, str] = {
 
 CUDA = f"{ACCELERATOR}cuda"
 """The feature by which a node with GPUs says that it can run models on them."""
-
-IDLE_CHECK_NS = 10 * SECOND
-"""Interval at which a daemon checks a GPU that is not lent."""
-
-LENT_CHECK_NS = SECOND
-"""Interval at which a daemon checks a GPU that is lent."""
 
 PROBE_NS = SECOND
 """Time that a probe of a withdrawn GPU takes, since it starts a process."""
@@ -152,7 +146,7 @@ class HostGpus:
         self.faults[device] = self._unseen[device] = fault
         borrowers = self._borrowers_of(device)
         self.spoiled.update(borrowers)
-        interval_ns = LENT_CHECK_NS if borrowers else IDLE_CHECK_NS
+        interval_ns = round(SECOND * (WHOLE_SAMPLE_S if borrowers else IDLE_SAMPLE_S))
         has_crashed = borrowers and fault == "lost"
         delay_ns = 0 if has_crashed else interval_ns - self._now() % interval_ns
         self._call_after(delay_ns, lambda: self._check([device]))

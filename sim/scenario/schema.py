@@ -8,8 +8,6 @@ from msgspec import UNSET, Meta, UnsetType
 from meshd.base.mesh_tables import (
     DEFAULT_EPOCH,
     Cable,
-    GpuCount,
-    GpuMemory,
     Hardware,
     LinkRate,
     Mebibytes,
@@ -23,6 +21,7 @@ from meshd.orbits.contacts.link_policy import Ground, Lasers
 from meshd.orbits.contacts.plan import GIVEN_RATE_BPS
 from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
+from protocols.gpus import GpuCount, GpuMemory
 from protocols.types import Duration, Instant
 from sim.scenario.actions import (
     Action,

@@ -11,8 +11,8 @@ from msgspec import Meta
 from meshd.daemon.api.schema import NonEmpty, Request
 from meshd.daemon.api.schema.base import ProjectName
 from protocols.bounds import Name, Text
+from protocols.gpus import GpuMemory, PositiveGpuCount
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, Outline
-from protocols.serve import GpuCount, GpuMebibytes
 
 WINDOW_MAX = 64
 """Maximum number of inference frames that one client may have in flight."""
@@ -98,11 +98,11 @@ class ServeRequest(Request, frozen=True):
     """Name of the project that the model belongs to; empty if there is none."""
     dry_run: bool = False
     """Whether only to check the request and list its `changes`. The blobs need not be uploaded."""
-    gpus: GpuCount | None = None
+    gpus: PositiveGpuCount | None = None
     """Number of GPUs that each replica has for itself. If null, it has one on the accelerators
     `cuda` and `tensorrt`, and otherwise sees none.
     """
-    gpu_memory_mb: GpuMebibytes | None = None
+    gpu_memory_mb: GpuMemory | None = None
     """The part of one GPU that each replica reserves and may use, in MiB; null for whole GPUs."""
 
 

@@ -71,6 +71,7 @@ def receipt_of(view: JobView, names: NodeNames) -> JobReceipt:
     receipts = [_receipt(shard, view.is_backup(shard.index), names) for shard in signed]
     joules = [receipt.energy_j for receipt in receipts if receipt.energy_j is not None]
     watt_hours = [receipt.battery_wh for receipt in receipts if receipt.battery_wh is not None]
+    measured = [receipt.gpu_energy_j for receipt in receipts if receipt.gpu_energy_j is not None]
     return JobReceipt(
         job=view.job,
         name=view.row.spec.name,
@@ -82,7 +83,7 @@ def receipt_of(view: JobView, names: NodeNames) -> JobReceipt:
         energy_j=sum(joules) if joules else None,
         battery_wh=sum(watt_hours) if watt_hours else None,
         byte_hops=sum(each.input_byte_hops + each.result_byte_hops for each in receipts),
-        gpu_energy_j=view.gpu_energy_j,
+        gpu_energy_j=sum(measured) if measured else None,
     )
 
 

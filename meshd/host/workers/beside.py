@@ -7,7 +7,6 @@ output until the origin has it.
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import replace
-from functools import partial
 from mmap import mmap
 from pathlib import Path
 from typing import TypeAlias
@@ -61,8 +60,8 @@ class BesideRun(ShardRun):
                 held.callback(workers.discard, worker)
                 held.push_async_callback(worker.kill)
                 await worker.start(files.descriptors)
-                attempt = partial(self._run_command, worker, files, scratch / "output")
-                finished = await self.with_gpus(worker, attempt)
+                finished = await self._run_command(worker, files, scratch / "output")
+                await worker.kill()
                 finished = await self._mask_result(finished)
                 held.enter_context(self.blobs.until_posted())
                 finished = await self._keep_output(finished)
@@ -99,10 +98,9 @@ class BesideRun(ShardRun):
                 lent=files,
             )
             finished = await self._assign(worker, task)
-        if finished.code == "ok":
-            finished = await self._take_archive(worker.run_folder.out_archive, finished)
-        await worker.kill()
-        return finished
+        if finished.code != "ok":
+            return finished
+        return await self._take_archive(worker.run_folder.out_archive, finished)
 
     @property
     def _secrets(self) -> tuple[str, ...]:

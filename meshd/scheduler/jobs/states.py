@@ -466,13 +466,6 @@ class JobView:
         """Total number of times that an accepted shard of this job had to be reassigned."""
         return sum(row.replaced for row in self.rows)
 
-    @property
-    def gpu_energy_j(self) -> float | None:
-        """The energy that GPUs have measured for the job's results, or None if none has any."""
-        uses = (read_receipt(row.receipt).gpu_use for row in self.rows if row.receipt)
-        joules = [use.energy_j for use in uses if use and use.energy_j is not None]
-        return sum(joules) if joules else None
-
 
 job_rows: msgspec.msgpack.Decoder[JobRow] = msgspec.msgpack.Decoder(JobRow)
 shard_rows: msgspec.msgpack.Decoder[ShardRow] = msgspec.msgpack.Decoder(ShardRow)

@@ -235,6 +235,9 @@ class ResourceBroker:
     def _features_of(self, node: NodeId) -> tuple[str, ...]:
         return advertised_by(self.transfer_costs.cluster, node)
 
+    def _gpu_places(self, request: PlacementRequest, node: NodeId) -> int:
+        return gpu_places(request.spec, request.work, self._features_of(node))
+
     def with_gpu_waits(
         self, request: PlacementRequest, candidates: list[Candidate], now: Instant
     ) -> list[Candidate]:
@@ -244,13 +247,11 @@ class ResourceBroker:
         work_ns = self.expect(request.work, request.heaviest)
         adjusted = []
         for each in candidates:
-            features = self._features_of(each.node)
-            if not demand_on(request.spec, request.work, features).gpus:
+            if not (places := self._gpu_places(request, each.node)):
                 adjusted.append(each)
                 continue
             own = self._loads.booked_on(each.node).values()
             booked = [b for b in own if b.gpu_share and b.priority >= request.spec.priority]
-            places = gpu_places(request.spec, request.work, features)
             queued = self._loads.queued_for_gpus(each.node, now)
             adjusted.append(behind_gpus(each, places, booked, queued, work_ns))
         return adjusted
@@ -274,9 +275,7 @@ class ResourceBroker:
             for node, slots in zip(table.nodes, table.slots.tolist(), strict=True)
         ]
         if request.uses_gpus:
-            places = [
-                gpu_places(request.spec, request.work, self._features_of(n)) for n in table.nodes
-            ]
+            places = [self._gpu_places(request, node) or SLOTS_MAX for node in table.nodes]
             at_once = list(map(min, at_once, places))
             table = table._replace(needs_gpus=min(places, default=SLOTS_MAX) < SLOTS_MAX)
         work_ns = self.expect(request.work, request.heaviest)
@@ -296,8 +295,7 @@ class ResourceBroker:
         if request.is_in_contact:
             candidates = [each for each in candidates if not each.is_away]
         candidates = self._loads.with_room_for(request, candidates, now)
-        if request.uses_gpus:
-            candidates = self.with_gpu_waits(request, candidates, now)
+        candidates = self.with_gpu_waits(request, candidates, now)
         return self._constraints.eligible_groups(request, candidates, now)
 
     def _widened(

@@ -2,8 +2,6 @@
 
 from collections.abc import Iterable
 
-from meshd.scheduler.power.supply import gpu_share_of
-from protocols.bounds import SLOTS_MAX
 from protocols.features import V12, accelerators_in, best_first
 from protocols.gpus import GPU_ACCELERATORS, GpuDemand, NodeGpus, gpus_in, installed_gpus_in
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, StageSpec
@@ -45,7 +43,7 @@ def demand_on(spec: JobSpec, work: JobSpec | StageSpec, features: tuple[str, ...
 def gpu_share_on(spec: JobSpec, work: JobSpec | StageSpec, features: tuple[str, ...]) -> float:
     """Return the share of a node's GPUs that one of a stage's shards takes, from 0 to 1."""
     count, memory_mb = gpus_in(features)
-    return gpu_share_of(demand_on(spec, work, features), [memory_mb] * count)
+    return demand_on(spec, work, features).share_of([memory_mb] * count)
 
 
 def gpu_refusal(demand: GpuDemand, features: tuple[str, ...], *, counts_withdrawn: bool) -> str:
@@ -63,9 +61,9 @@ def gpu_refusal(demand: GpuDemand, features: tuple[str, ...], *, counts_withdraw
 
 
 def gpu_places(spec: JobSpec, work: JobSpec | StageSpec, features: tuple[str, ...]) -> int:
-    """Return how many of a stage's shards a node's GPUs hold, or `SLOTS_MAX` if they need none."""
+    """Return how many of a stage's shards a node's GPUs hold, or 0 if they need none there."""
     demand = demand_on(spec, work, features)
-    return max(1, gpus_in(features).runs_at_once(demand)) if demand.gpus else SLOTS_MAX
+    return max(1, gpus_in(features).runs_at_once(demand)) if demand.gpus else 0
 
 
 def gpu_room(demand: GpuDemand, features: tuple[str, ...], taken: Iterable[GpuDemand]) -> int:

@@ -6,10 +6,8 @@ until it is released, and which keeps new shards off its GPUs while it waits for
 
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from meshd.core.gpus import GPU_SHORTAGE, GPUS_RESERVED, TOO_FEW_GPUS, GpuGrant
-from meshd.scheduler.power.supply import gpu_share_of
 from protocols.gpus import GpuDemand, NodeGpus
 from protocols.types import Instant
 
@@ -20,8 +18,6 @@ class GpuLoan:
 
     demand: GpuDemand
     operator: str = ""
-    holder: str = ""
-    """The id of the shard's run, or the name of the claim."""
     devices: tuple[int, ...] = ()
     ends_at: Instant = 0
     """The time at which a running shard is expected to return its GPUs."""
@@ -35,23 +31,6 @@ class GpuLoan:
     @property
     def grant(self) -> GpuGrant:
         return GpuGrant(self.devices, self.demand.memory_mb)
-
-
-class GpuView(NamedTuple):
-    """The state of one of a node's GPUs."""
-
-    device: int
-    """The GPU's index in `WorkPolicy.gpus`."""
-    memory_mb: int
-    lent_mb: int
-    """The memory that is lent, which is all of it if a run has the whole GPU."""
-    holders: tuple[str, ...]
-    """The ids of the shards' runs (`JOB/SHARD/EPOCH`), and the names of the claims, that have it.
-
-    The claim of a resident program is `resident.` and the key of its folder.
-    """
-    fault: str
-    """Why the GPU is withdrawn, or "" if it works."""
 
 
 class GpuPool:
@@ -69,17 +48,6 @@ class GpuPool:
         self.loans: list[GpuLoan] = []
         self.claims: dict[str, GpuLoan] = {}
 
-    def view(self) -> list[GpuView]:
-        """Return the state of each GPU, in the order of their indexes."""
-        lent = [*self.loans, *(claim for claim in self.claims.values() if claim.is_granted)]
-        views = []
-        for device, size_mb in enumerate(self.sizes_mb):
-            own = [loan for loan in lent if device in loan.devices]
-            lent_mb = sum(loan.demand.memory_mb or size_mb for loan in own)
-            holders = tuple(loan.holder for loan in own)
-            views.append(GpuView(device, size_mb, lent_mb, holders, self.faults.get(device, "")))
-        return views
-
     @property
     def healthy(self) -> NodeGpus:
         """The GPUs that are not withdrawn."""
@@ -88,11 +56,13 @@ class GpuPool:
     @property
     def claimed_share(self) -> float:
         """The share of all GPUs that claims have been granted, from 0 to 1."""
-        return sum(self.share_of(claim) for claim in self.claims.values() if claim.is_granted)
+        granted = (claim for claim in self.claims.values() if claim.is_granted)
+        return sum(claim.demand.share_of(self.sizes_mb) for claim in granted)
 
-    def share_of(self, loan: GpuLoan) -> float:
-        """Return a run's share of all these GPUs, from 0 to 1."""
-        return gpu_share_of(loan.demand, self.sizes_mb)
+    def has_claim(self, name: str, demand: GpuDemand) -> bool:
+        """Return whether a claim with this name and demand waits or holds healthy GPUs."""
+        claim = self.claims.get(name)
+        return claim is not None and claim.demand == demand and not claim.is_withdrawn
 
     def choose(
         self, loan: GpuLoan, ended: Container[GpuLoan | None] = (), excluded: Container[int] = ()

@@ -219,11 +219,7 @@ class SlotSchedule[Key: Hashable]:
         """Let a task that has not been added yet need GPUs."""
         task.loan = loan
         task.size = task.size._replace(gpu_mb=self.gpus.planned_mb(loan.demand))
-        task.gpu_share = self.gpus.share_of(loan)
-
-    def weight_of(self, task: SlotTask) -> float:
-        """Return a task's share of the node in slots, as in dominant resource fairness."""
-        return max(task.size.slots, task.gpu_share * self.slots)
+        task.gpu_share = loan.demand.share_of(self.gpus.sizes_mb)
 
     def recount_gpus(self) -> None:
         """Bring `room` into line with the faults and the claims in `gpus`."""
@@ -236,7 +232,9 @@ class SlotSchedule[Key: Hashable]:
     def add(self, key: Key, task: SlotTask) -> None:
         """Queue an accepted task, which replaces one of its tenant's slot reservations if any."""
         self._admit(task.tenant, task.user)
-        task.weight = self.weight_of(task) if task.loan else task.size.slots
+        task.weight = task.size.slots
+        if task.loan:  # This is dominant resource fairness.
+            task.weight = max(task.weight, task.gpu_share * self.slots)
         if not self._waiting:
             self._only_job = task.job
             self._late_from = NEVER

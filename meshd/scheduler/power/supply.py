@@ -4,10 +4,9 @@
 `solar_supply.py` implements it for a satellite with a battery.
 """
 
-from collections.abc import Container, Sequence
+from collections.abc import Container
 from typing import NamedTuple, Protocol
 
-from protocols.gpus import GpuDemand
 from protocols.record import Power, PowerForecast
 from protocols.types import Duration, Instant
 
@@ -18,21 +17,6 @@ class Usage(NamedTuple):
     energy_j: float
     battery_j: float
     """The part of `energy_j` that the battery supplied."""
-
-
-def gpu_share_of(demand: GpuDemand, sizes_mb: Sequence[int]) -> float:
-    """Return the share of a node's GPUs whose power a run draws, from 0 to 1.
-
-    A part of a GPU counts by its share of the memory of the smallest GPU that can hold it.
-
-    Args:
-        sizes_mb: The memory of each GPU of the node.
-    """
-    if not (demand.gpus and sizes_mb):
-        return 0.0
-    fitting = (size_mb for size_mb in sizes_mb if size_mb >= demand.memory_mb)
-    part = demand.memory_mb / min(fitting, default=demand.memory_mb) if demand.memory_mb else 1
-    return min(1.0, demand.gpus * part / len(sizes_mb))
 
 
 class PowerSupply(Protocol):
@@ -79,7 +63,7 @@ class PowerSupply(Protocol):
         Args:
             slots: The number of slots whose power the shard draws.
             without: The ids of runs that are assumed to stop now.
-            gpu_share: The shard's share of the node's GPUs, from `gpu_share_of`.
+            gpu_share: The shard's share of the node's GPUs, from `GpuDemand.share_of`.
         """
         ...
 

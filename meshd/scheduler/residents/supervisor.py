@@ -443,9 +443,9 @@ class Supervisor:
         claim = self._gpus.claims.get(name)
         if version is None or not (demand := version.spec.limits.gpu_demand).gpus:
             self._effects += [GpusReleased(name)] if claim else []
-        elif claim is None or claim.demand != demand or claim.is_withdrawn:
+        elif not self._gpus.has_claim(name, demand):
             self._effects.append(GpusClaimed(name, demand, self._operator()))
-        elif claim.is_granted:
+        elif claim and claim.is_granted:
             return claim.grant
         return None
 

@@ -12,7 +12,7 @@ from meshd.scheduler.placement.constraints import (
     is_unconstrained,
     regions_of,
 )
-from meshd.scheduler.placement.gpu_needs import demand_on, may_use_gpus
+from meshd.scheduler.placement.gpu_needs import demand_on
 from meshd.scheduler.placement.succession import (
     AHEAD_NS,
     PassFinder,
@@ -92,9 +92,7 @@ class TurnHosts:
         """Return whether a new turn would wait behind other work on a node."""
         load = self._load(node, now)
         slots = service.row.spec.limits.slots
-        if may_use_gpus(service.row.spec, service.row.spec) and self._lacks_gpus(
-            service, node, now
-        ):
+        if self._lacks_gpus(service, node, now):
             return True
         if load is None or load.running + load.queued + slots <= load.slots:
             return False

@@ -5,12 +5,13 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import GpuCount, GpuMemory, Label, Labels, NodeSelector
+from meshd.base.mesh_tables import Label, Labels, NodeSelector
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     FILE_BYTES_MAX,
     LETTER_BYTES_MAX,
 )
+from protocols.gpus import GpuCount, GpuMemory
 from protocols.jobspec import RegionSpec
 
 Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]

@@ -5,7 +5,8 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import GpuCount, GpuMemory, NodeSelector
+from meshd.base.mesh_tables import NodeSelector
+from protocols.gpus import GpuCount, GpuMemory
 from protocols.jobspec import SCRATCH_MB
 from sim.scenario.actions.base import BlobSize, TimedAction
 

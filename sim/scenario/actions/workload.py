@@ -5,12 +5,13 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from meshd.base.mesh_tables import GpuCount, GpuMemory, Label, MemorySize, NodeSelector, Positive
+from meshd.base.mesh_tables import Label, MemorySize, NodeSelector, Positive
 from protocols.bounds import (
     BLOB_BYTES_MAX,
     DEADLINE_S_MAX,
     WORK_S_MAX,
 )
+from protocols.gpus import GpuCount, GpuMemory
 from protocols.jobspec import FILE_PATH, VERIFY, JobPriority
 from sim.scenario.actions.base import (
     JOB_ID,

@@ -83,7 +83,12 @@ class GpuFleet(Fleet):
         return JobWaits(CallContext(self.world.node("a"), EventClock(self.world.now))).of(job)
 
     def holders(self, name):
-        return [each.holders for each in self.world.node(name).scheduler.gpus.view()]
+        """Return who has each GPU of a node: "shard", or the name of a claim."""
+        pool = self.world.node(name).scheduler.gpus.pool
+        lent = [("shard", loan) for loan in pool.loans]
+        lent += [(holder, claim) for holder, claim in pool.claims.items() if claim.is_granted]
+        devices = range(len(pool.sizes_mb))
+        return [tuple(holder for holder, loan in lent if at in loan.devices) for at in devices]
 
     def features_of(self, name):
         members = self.world.node("a").cluster.directory.members

@@ -22,7 +22,7 @@ def part(memory_mb: int) -> GpuDemand:
 def add(schedule, key, demand=None, seconds=10, *, owner="a", operator="", priority=5, slots=1):
     task = SlotTask(owner, priority, seconds * SECOND, ready=True, size=Size(slots), job=str(key))
     if demand:
-        schedule.add_need(task, GpuLoan(demand, operator, str(key)))
+        schedule.add_need(task, GpuLoan(demand, operator))
     schedule.add(key, task)
     return task
 
@@ -64,11 +64,12 @@ def test_two_operators_never_share_a_gpu():
 
 def test_a_gpu_stays_lent_while_its_task_is_being_stopped():
     schedule = SlotSchedule(4, gpus=(100,))
-    add(schedule, "first", WHOLE)
+    first = add(schedule, "first", WHOLE)
     add(schedule, "second", WHOLE)
     start(schedule)
     schedule.stop("first", "run", 0)
-    assert not start(schedule) and schedule.gpus.view()[0].holders == ("first",)
+    assert not start(schedule) and schedule.gpus.loans == [first.loan]
+    assert first.loan.devices == (0,)
     schedule.mark_stopped("run")
     assert start(schedule) == {"second": (0,)}
 

@@ -8,7 +8,6 @@ from meshd.orbits.sunlight import ALWAYS_SUNLIT, SimulatedSun, Sunlight
 from meshd.scheduler.power.solar_supply import SolarSupply
 from meshd.scheduler.power.spacecraft import SPACECRAFT, InitialConditions
 from meshd.scheduler.power.spacecraft_table import SpacecraftTable
-from meshd.scheduler.power.supply import gpu_share_of
 from protocols.gpus import GpuDemand
 from protocols.types import MINUTE, SECOND
 
@@ -34,7 +33,7 @@ def test_a_run_is_charged_for_its_slots_and_its_share_of_the_gpus(
     demand: GpuDemand, share: float
 ) -> None:
     solar = supply()
-    assert solar.begin("run", 10 * SECOND, 0, 2, gpu_share_of(demand, (40_000, 8_000))) == 1
+    assert solar.begin("run", 10 * SECOND, 0, 2, demand.share_of((40_000, 8_000))) == 1
     usage = solar.end("run", 10 * SECOND)
     assert usage and usage.energy_j == pytest.approx(10 * (2e3 + share * 96e3))
 

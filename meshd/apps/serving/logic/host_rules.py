@@ -12,9 +12,8 @@ from meshd.scheduler.placement.gpu_needs import gpu_refusal
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import Place
 from protocols.features import V12, accelerators_in
-from protocols.gpus import GPU_ACCELERATORS, GpuDemand
+from protocols.gpus import GPU_ACCELERATORS, GpuDemand, GpuMemory, PositiveGpuCount
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, JobSpec, PlacementSpec, ShardSpec
-from protocols.serve import GpuCount, GpuMebibytes
 from protocols.types import Duration, Instant, NodeId
 
 REFUSALS_SHOWN_MAX = 3
@@ -30,9 +29,9 @@ class ModelConstraints(msgspec.Struct, frozen=True):
     """The accelerator that a node must have and runs the model on."""
     only_in_region: bool = False
     """Whether a node must be over one of the model's places, even if then no node serves it."""
-    gpus: GpuCount | msgspec.UnsetType = msgspec.UNSET
+    gpus: PositiveGpuCount | msgspec.UnsetType = msgspec.UNSET
     """The number of GPUs that the user has asked for, for each replica."""
-    gpu_memory_mb: GpuMebibytes | msgspec.UnsetType = msgspec.UNSET
+    gpu_memory_mb: GpuMemory | msgspec.UnsetType = msgspec.UNSET
     """The part of one GPU that each replica reserves and may use, in mebibytes."""
 
     @property

@@ -9,9 +9,7 @@ GPUS_TAKEN = "gpus-taken"
 
 def demand_of(accelerator: str | None, gpus: int | None, memory_mb: int | None) -> GpuDemand:
     """Return the GPUs that each replica of a model needs. CUDA and TensorRT imply a whole one."""
-    if memory_mb:
-        return GpuDemand(1, memory_mb)
-    return GpuDemand(gpus or int(accelerator in GPU_ACCELERATORS))
+    return GpuDemand.of(gpus or int(accelerator in GPU_ACCELERATORS), memory_mb)
 
 
 def sharing_key(load: Load, demand: GpuDemand) -> tuple[int, GpuDemand]:

@@ -13,7 +13,7 @@ import trio
 from msgspec import UNSET, UnsetType
 
 from meshd.core import Event, GpuProbed, ShardFinished
-from meshd.core.gpus import GPU_SHORTAGE, GpuGrant
+from meshd.core.gpus import GPU_SHORTAGE, IDLE_SAMPLE_S, WHOLE_SAMPLE_S, GpuGrant
 from meshd.host.workers.child.limits import out_of_gpu_memory
 from meshd.host.workers.gpus.devices import Gpu
 from meshd.host.workers.gpus.nvml import NvmlClient, cuda_fault
@@ -30,12 +30,6 @@ from protocols.gpus import GPUS_MAX
 
 PART_SAMPLE_S = 0.2
 """Interval between two readings of a GPU of which a part is lent, whose limit they enforce."""
-
-WHOLE_SAMPLE_S = 1.0
-"""Interval between two readings of a GPU that is lent as a whole."""
-
-IDLE_SAMPLE_S = 10.0
-"""Interval between two readings of a GPU that is not lent."""
 
 SETTLE_S = 3.0
 """Time for which memory must stay taken to count as foreign. The driver frees it with a delay."""

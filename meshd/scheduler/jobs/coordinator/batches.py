@@ -16,7 +16,7 @@ from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.timing import BATCH_NS
 from meshd.scheduler.placement.candidates import Candidate
 from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by, memory_of
-from meshd.scheduler.placement.gpu_needs import demand_on, gpu_places, may_use_gpus
+from meshd.scheduler.placement.gpu_needs import gpu_places
 from meshd.scheduler.placement.holders import record_offer
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.queue_room import GPU_QUEUE_MAX
@@ -109,11 +109,9 @@ class ShardBatcher:
         memory_mb = memory_of(self.cluster, candidate.node) if limits.reservation_mb else 0
         at_once = shards_at_once(limits, candidate.slots, memory_mb)
         size_max = BATCH_SHARDS_MAX
-        if may_use_gpus(spec, spec):
-            features = advertised_by(self.cluster, candidate.node)
-            if demand_on(spec, spec, features).gpus:
-                at_once = min(at_once, gpu_places(spec, spec, features))
-                size_max = GPU_QUEUE_MAX // 2
+        if places := gpu_places(spec, spec, advertised_by(self.cluster, candidate.node)):
+            at_once = min(at_once, places)
+            size_max = GPU_QUEUE_MAX // 2
         lasts_ns = at_once * (BATCH_NS + 2 * candidate.to_ns)
         share = len(job.waiting) // (1 + len(job.batch_sizes))
         return max(1, min(lasts_ns // job.run_ns, max(share, 4), size_max))

@@ -91,7 +91,7 @@ class Bidder[Key: Hashable]:
         size = schedule.occupied_by(declared)
         task = SlotTask(scheduler, probe.priority, probe.work_ns, size=size, user=probe.user)
         if probe.gpus:
-            demand = GpuDemand(1 if probe.gpu_memory_mb else probe.gpus, probe.gpu_memory_mb or 0)
+            demand = GpuDemand.of(probe.gpus, probe.gpu_memory_mb)
             self._admission.ask_for_gpus(scheduler, task, demand, bool(probe.is_gpu_optional))
             size = task.size
         run_ns = self._policy.run_ns(probe.work_ns)

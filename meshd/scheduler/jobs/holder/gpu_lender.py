@@ -14,7 +14,7 @@ from meshd.core import (
 )
 from meshd.core.gpus import GPU_REFUSALS, GPU_SHORTAGE, RESIDENT_CLAIM
 from meshd.scheduler.jobs.holder.shard_runner import ShardRunner
-from meshd.scheduler.placement.gpu_pool import GpuLoan, GpuView
+from meshd.scheduler.placement.gpu_pool import GpuLoan
 from protocols.types import MINUTE, SECOND, Instant
 
 PROBE_BACKOFF = Backoff(5 * SECOND, 5 * MINUTE)
@@ -37,10 +37,6 @@ class GpuLender:
         """Number of probes that each GPU has had since it last worked for long."""
         self._healed_at: dict[int, Instant] = {}
 
-    def view(self) -> list[GpuView]:
-        """Return the state of each of the node's GPUs."""
-        return self.pool.view()
-
     def next_deadline(self) -> Instant | None:
         return self._probes.next_deadline()
 
@@ -60,9 +56,8 @@ class GpuLender:
                     self._healed_at[device] = now
                 effects.append(self._problems())
             case GpusClaimed(claim=name, demand=demand, operator=operator):
-                known = claims.get(name)
-                if known is None or known.demand != demand or known.is_withdrawn:
-                    claims[name] = GpuLoan(demand, operator, name)
+                if not self.pool.has_claim(name, demand):
+                    claims[name] = GpuLoan(demand, operator)
             case GpusReleased(claim=name):
                 claims.pop(name, None)
         effects += self._settle(now)
@@ -78,16 +73,17 @@ class GpuLender:
         """Grant the claims that have room now, and reserve the next free GPUs for the others."""
         pool = self.pool
         effects: list[Effect] = []
-        for claim in [each for each in pool.claims.values() if not each.is_granted]:
+        waiting = {name: claim for name, claim in pool.claims.items() if not claim.is_granted}
+        for name, claim in waiting.items():
             _, claim.devices = pool.soonest(claim)
             claim.is_granted = bool(pool.choose(claim))
-            if claim.holder.startswith(RESIDENT_CLAIM):
+            if name.startswith(RESIDENT_CLAIM):
                 effects += [GpusChanged()] if claim.is_granted else []
             elif claim.is_granted:
-                effects.append(GrantGpus(claim.holder, claim.grant))
+                effects.append(GrantGpus(name, claim.grant))
             elif code := pool.refusal(claim):
-                del pool.claims[claim.holder]
-                effects.append(GrantGpus(claim.holder, None, f"{GPU_REFUSALS[code]} [{code}]"))
+                del pool.claims[name]
+                effects.append(GrantGpus(name, None, f"{GPU_REFUSALS[code]} [{code}]"))
         self._runner.schedule.recount_gpus()
         return effects + self._runner.hand_back_stranded(now)
 
@@ -102,12 +98,12 @@ class GpuLender:
             self._retries[device] = retries + 1
             self._probes.set(device, now + self._pace.stretch(PROBE_BACKOFF.delay_ns(retries)))
         effects: list[Effect] = []
-        for claim in self.pool.claims.values():
+        for name, claim in self.pool.claims.items():
             if claim.is_granted and device in claim.devices and not claim.is_withdrawn:
                 claim.is_withdrawn = True
-                if not claim.holder.startswith(RESIDENT_CLAIM):
+                if not name.startswith(RESIDENT_CLAIM):
                     reason = f"GPU {device} is withdrawn: {fault} [{GPU_SHORTAGE}]"
-                    effects.append(GrantGpus(claim.holder, None, reason))
+                    effects.append(GrantGpus(name, None, reason))
         return effects
 
     def _problems(self) -> ProblemsFound:

@@ -304,7 +304,9 @@ class ShardRunner:
             task.begins_at = None if offer.waits_ns is None else now + offer.waits_ns
             self.schedule.add(shard.lease, task)
             if task.loan:
-                shard.borrow(task.loan, task.gpu_share)
+                task.loan.is_implied = not offer.limits.gpu_demand.gpus
+                shard.loan = task.loan
+                shard.gpu_share = task.gpu_share
         self._job_deadlines.set(shard.lease, offer.ends_at)
         self.renewals.on_held(shard, now)
         return shard
