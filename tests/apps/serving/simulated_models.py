@@ -1,7 +1,6 @@
 """Serves models on whole simulated nodes."""
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +8,7 @@ import pytest
 
 from meshd.apps.serving.schema import ServeRequest
 from meshd.base.mesh_tables import Cable
+from protocols.jobspec import ANY_ACCELERATOR
 from protocols.types import SECOND
 from sim.drivers.heap import application_users
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
@@ -43,7 +43,12 @@ def simulate(
 
 
 def constrain(monkeypatch: pytest.MonkeyPatch, **constraints: Any) -> None:
-    monkeypatch.setattr(application_users, "ServeRequest", partial(ServeRequest, **constraints))
+    """Give every model these constraints, whatever its action says. It may use any accelerator."""
+
+    def request(*arguments: Any, **given: Any) -> ServeRequest:
+        return ServeRequest(*arguments, **given | {"accelerator": ANY_ACCELERATOR} | constraints)
+
+    monkeypatch.setattr(application_users, "ServeRequest", request)
 
 
 def triangle(**rules: Any) -> dict[str, Any]:
