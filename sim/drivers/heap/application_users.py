@@ -29,7 +29,6 @@ from meshd.daemon.planner import PlanSource
 from meshd.orbits.sky import parse_duration
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, NotFound
-from protocols.jobspec import ANY_ACCELERATOR, CPU
 from protocols.serve import CONTEXT_MAX, MESSAGE_BYTES_MAX
 from protocols.stream import Target
 from protocols.types import SECOND
@@ -332,7 +331,6 @@ class ApplicationUsers:
             on=list(action.on),
             replicas=action.replicas,
             operator=action.operator or "",
-            accelerator=_accelerator_of(action, world),
             gpus=None if action.gpu_memory_mb else action.gpus or None,
             gpu_memory_mb=action.gpu_memory_mb or None,
         )
@@ -413,12 +411,6 @@ class ApplicationUsers:
             applications.nursery.start_soon(client.chat, applications.serving.chats)
         else:
             applications.nursery.start_soon(client.send_frames, applications.serving.gateway)
-
-
-def _accelerator_of(action: ServeModel, world: World) -> str:
-    """Return the accelerator with which a model takes no GPU unless its action asks for one."""
-    is_kept_off = not (action.gpus or action.gpu_memory_mb)
-    return CPU if is_kept_off and any(h.gpus for h in world.hosts.values()) else ANY_ACCELERATOR
 
 
 def _costs_of(action: ServeModel) -> TokenCosts:

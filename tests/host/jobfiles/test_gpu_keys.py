@@ -13,8 +13,10 @@ from meshd.client.resident_program import build_resident
 from meshd.host.jobfiles.build import build
 from meshd.host.jobfiles.read import check_job
 from meshd.host.jobfiles.service_settings import carry_over
+from meshd.scheduler.residents.changes import dropped_settings
 from protocols.errors import InputError
 from protocols.gpus import GpuDemand
+from protocols.jobspec import JobSpec
 
 
 def command(**limits):
@@ -83,3 +85,9 @@ def test_a_demand_that_cannot_be_met_is_refused(limits, cause):
 )
 def test_an_update_of_a_service_keeps_what_its_user_chose(old, new, reset, sizes):
     assert sizes_of(carry_over(command(**old), command(**new), reset)) == sizes
+
+
+@pytest.mark.parametrize(("new", "dropped"), [({"gpu_memory_mb": 50}, []), ({}, ["the GPUs"])])
+def test_an_update_drops_the_gpus_only_if_no_part_replaces_them(new, dropped):
+    versions = (msgspec.convert(command(**limits), JobSpec) for limits in ({"gpus": 1}, new))
+    assert list(dropped_settings(*versions)) == dropped
