@@ -39,13 +39,20 @@ export function newestJobs(most) {
   return [...times.keys()].sort((a, b) => (times.get(b) ?? 0) - (times.get(a) ?? 0)).slice(0, most);
 }
 
+// The list of jobs can show that a job has ended before the scene has brought any of its runs.
+function periodOf(listed) {
+  if (!listed?.ended_at) return {};
+  return { from: Date.parse(listed.submitted_at) / 1000, to: Date.parse(listed.ended_at) / 1000 };
+}
+
 // A job that has ended fills the axis.
 export function showJob(id) {
-  const { from, to, origin } = mesh.work.jobs.get(id) ?? {};
+  const listed = isLive() ? jobs().find((job) => job.job === id) : undefined;
+  const { from, to, origin } = mesh.work.jobs.get(id) ?? periodOf(listed);
   const isRunning =
     origin === "guest"
       ? mesh.work.barsOf(id).some((bar) => !bar.code)
-      : jobs().find((job) => job.job === id)?.status === "running";
+      : listed?.status === "running";
   select("job", [id]);
   if (from && !(isLive() && isRunning)) showPeriod(from, to);
 }
