@@ -55,7 +55,6 @@ class SpacecraftTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         craft = self.spacecraft()
         has_lamp = self.lamp_period_s or self.lamp_night_s
         slowest_s = craft.time_constant_s(self.hot_k)
-        slowest = f"{slowest_s:.4g}"
         faults = {
             t"<name> must have only printable characters": not self.name.isprintable(),
             t'<name> cannot be "none", which means mains power': self.name == "none",
@@ -72,7 +71,7 @@ class SpacecraftTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             t"give both <computer_k_w> and <computer_lag_s>, or neither": (
                 bool(self.computer_k_w) != bool(self.computer_lag_s)
             ),
-            t"<computer_lag_s> must be below the structure's time constant of {slowest} s": (
+            t"<computer_lag_s> must be below the structure's time constant of {slowest_s:.4g} s": (
                 self.computer_lag_s >= slowest_s
             ),
         }
