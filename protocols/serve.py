@@ -4,8 +4,8 @@ The controller tells nodes to load replicas and tells clients where they are. Cl
 requests directly to the replicas: frames (sets of input tensors) to an ONNX model, and generation
 steps to a language model. All messages travel length-prefixed in a stream of the service "serve".
 
-A controller advertises the feature "model.KIND.NAME" in its presence. KIND is "onnx", "chat", or
-"embedding" for an "onnx" model that has a vocabulary.
+A controller advertises the feature "model.KIND.NAME" in its presence. KIND is "onnx", "chat",
+"server", or "embedding" for an "onnx" model that has a vocabulary.
 
 Every 200 ms, a client sends a heartbeat to each node from which it awaits a response. The heartbeat
 is a `Datagram` with the single byte `?`, and the reply is one with the byte `!`.
@@ -26,6 +26,8 @@ from protocols.bounds import Cid_, Code, Count, Name, Nanoseconds, Node_, Text
 from protocols.features import MODEL_NAME_MAX
 from protocols.gpus import GpuMemory, PositiveGpuCount
 from protocols.jobspec import Accelerator
+from protocols.resident import LOG_CHARS_MAX
+from protocols.servers import ServerSpec
 from protocols.stream import Number
 from protocols.types import Cid, NodeId
 
@@ -52,6 +54,9 @@ MASK_BYTES_MAX = 1 << 21
 
 STANDBYS_MAX = 2
 """Maximum number of standby controllers of a served model."""
+
+NOT_LOADED = "not-loaded"
+"""The code with which a node refuses work for a replica that is not ready there."""
 
 HEARTBEAT = b"?"
 """The datagram with which a client checks that a replica's node is still alive."""
@@ -92,10 +97,12 @@ class ModelSpec(msgspec.Struct, frozen=True, array_like=True):
     """
     name: ModelName
     """The name under which the model is served."""
-    kind: Literal["onnx", "chat"]
-    """The kind: "onnx" for a model that processes frames, or "chat" for a language model."""
-    parts: Annotated[tuple[ModelPart, ...], Meta(min_length=1, max_length=MODEL_STAGES_MAX)]
-    """The model's pipeline stages in order; a single entry if the model is not split."""
+    kind: Literal["onnx", "chat", "server"]
+    """The kind: "onnx" for a model that processes frames, "chat" for a language model, or "server"
+    for a user's own HTTP server, which only nodes with the feature "v12" know.
+    """
+    parts: Annotated[tuple[ModelPart, ...], Meta(max_length=MODEL_STAGES_MAX)]
+    """The model's pipeline stages in order: one if it is not split, and none for a server."""
     memory_bytes: Count
     """Memory limit of each replica."""
     quota: Amount = 0.0
@@ -105,9 +112,17 @@ class ModelSpec(msgspec.Struct, frozen=True, array_like=True):
     context: Position = 0
     """Context length of a chat model: the number of tokens that its KV cache can hold."""
 
+    def __post_init__(self) -> None:
+        if bool(self.parts) == (self.kind == "server"):
+            raise ValueError("a server has no parts, and any other model has at least one")
+
+    @property
+    def stage_count(self) -> int:
+        return max(1, len(self.parts))
+
     @property
     def public_kind(self) -> str:
-        """The kind that clients see: "onnx", "chat" or "embedding".
+        """The kind that clients see: "onnx", "chat", "server" or "embedding".
 
         An embedding model is an ONNX model with a vocabulary. Only its clients use the vocabulary,
         so any node that runs ONNX models can host a replica.
@@ -131,7 +146,7 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
     a `ReplicaState`.
     """
 
-    optional_items: ClassVar[int] = 4
+    optional_items: ClassVar[int] = 5
 
     spec: ModelSpec
     """The model to load."""
@@ -155,6 +170,11 @@ class Load(LastFieldOptional, frozen=True, array_like=True, tag="load"):
     """
     gpu_memory_mb: GpuMemory | None = None
     """The part of one GPU's memory that the replica reserves and may use, in mebibytes."""
+    server: ServerSpec | None = None
+    """The program of a server. It can be large, so it follows only a report that has a `code`.
+
+    A node that lacks it reports the state "loading" with the code "not-loaded".
+    """
 
     @property
     def model_id(self) -> int:
@@ -173,11 +193,13 @@ class Unload(msgspec.Struct, frozen=True, array_like=True, tag="unload"):
     """Index of the model's stage, from 0."""
 
 
-class ReplicaState(msgspec.Struct, frozen=True, array_like=True, tag="replica"):
+class ReplicaState(LastFieldOptional, frozen=True, array_like=True, tag="replica"):
     """A node's report to the controller on the state and utilisation of one replica.
 
     It is sent in reply to `Load`, and as soon as the replica becomes ready or fails.
     """
+
+    optional_items: ClassVar[int] = 2
 
     model: Number
     """The `id` of the served model."""
@@ -186,13 +208,20 @@ class ReplicaState(msgspec.Struct, frozen=True, array_like=True, tag="replica"):
     state: Literal["loading", "ready", "failed"]
     """The replica's state."""
     busy: Annotated[float, Meta(ge=0, le=1)] = 0.0
-    """Fraction of the time since the previous report that the replica spent computing."""
+    """Fraction of the time since the previous report that the replica spent computing.
+
+    For a server, it is the mean share of its `concurrency` that was in use.
+    """
     batches: bool | None = None
     """Whether the replica runs queued frames as one batch, or None until it has measured that."""
     code: Code = ""
-    """The error code if the replica has failed, otherwise ""."""
+    """The error code if the replica has failed or lacks its program, otherwise ""."""
     message: Text = ""
     """A human-readable explanation of a failure, or of what a loading replica waits for."""
+    longest_ns: Nanoseconds | None = None
+    """The greatest age, in real time, of a server's requests since the previous report."""
+    log: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] | None = None
+    """The end of a server's output with its secrets masked, or None if there is no news of it."""
 
 
 # --- controller and clients -----------------------------------------------------------------------
@@ -274,7 +303,7 @@ class ModelSummary(msgspec.Struct, frozen=True, array_like=True):
 class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"):
     """The controller's list of the replicas of a model that are ready to serve a client."""
 
-    optional_items: ClassVar[int] = 3
+    optional_items: ClassVar[int] = 4
 
     name: ModelName
     """The name of the model."""
@@ -292,6 +321,8 @@ class Directory(LastFieldOptional, frozen=True, array_like=True, tag="directory"
     """The model's id, which is omitted if it is the `id` of `spec`."""
     is_retired: bool | None = None
     """Whether `spec` is a replaced version, which takes no new requests."""
+    repeat: bool | None = None
+    """The setting `repeat` of a server, or None for another kind of model."""
 
     @property
     def model_id(self) -> int | None:

@@ -43,6 +43,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     "tcp" and "udp" open a tunnel to `host` and `port`. "serve" connects to model serving.
     "worker" offers the pipe of a piped shard to its coordinator, with "JOB/SHARD/EPOCH" as `host`.
+    "http" carries one request to a served server, as `protocols.servers` describes.
 
     The holder of a piped shard opens a "worker" stream to the job's coordinator when the program
     starts. The coordinator resets it with "unknown-executor" unless an executor is waiting for that
@@ -59,12 +60,14 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     datagram.
     """
 
-    service: Literal["tcp", "udp", "serve", "worker"]
-    """The service: "tcp" or "udp" for a tunnel, "serve" for model serving, or "worker" for the pipe
-    of a piped shard.
+    service: Literal["tcp", "udp", "serve", "worker", "http"]
+    """The service: "tcp" or "udp" for a tunnel, "serve" for model serving, "worker" for the pipe
+    of a piped shard, or "http" for a request to a served server.
     """
     host: Annotated[str, Meta(max_length=255)] = ""
-    """The host to which the receiver connects a tunnel, or "JOB/SHARD/EPOCH" for a piped shard."""
+    """The host to which the receiver connects a tunnel, "JOB/SHARD/EPOCH" for a piped shard, or the
+    `id` of a served server.
+    """
     port: Annotated[int, Meta(ge=0, le=65_535)] = 0
     """The port to which the receiver connects a tunnel."""
 

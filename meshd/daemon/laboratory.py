@@ -20,8 +20,14 @@ from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
     from meshd.apps.serving.model_worker import ModelWorker
+    from meshd.apps.serving.servers.process import ServerProcess
+    from meshd.core import RunShard
+    from protocols.servers import ServerSpec
 
     OpenWorker = Callable[[Mapping[str, Path]], AbstractAsyncContextManager[ModelWorker]]
+    OpenServer = Callable[
+        [ServerSpec, RunShard, Callable[[str], None]], AbstractAsyncContextManager[ServerProcess]
+    ]
 
 POLL_S = 0.25
 """Interval at which a daemon of a local mesh looks for the changes of other processes."""
@@ -52,6 +58,8 @@ class Laboratory:
         """The source of the ids of streams, sessions and models. The simulator seeds it."""
         self.open_model_worker: OpenWorker | None = None
         """The simulator's replacement for a model worker's process, given the worker's files."""
+        self.open_server: OpenServer | None = None
+        """The simulator's replacement for `open_server`, which starts a user's HTTP server."""
         self.check_spec: Callable[[JobSpec], None] = lambda spec: None
         """The simulator's check of each program that a client submits. It may raise `MeshError`."""
         self.long_poll_max_s: float | None = None

@@ -16,7 +16,7 @@ import numpy as np
 import trio
 
 from meshd.apps.serving.models.package import ModelPackage, package_onnx
-from meshd.apps.serving.routes import ModelsApi
+from meshd.apps.serving.models_api import ModelsApi
 from meshd.apps.serving.schema import ServeRequest
 from meshd.client import AsyncMesh
 from meshd.client.connection import Client

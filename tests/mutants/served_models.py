@@ -7,7 +7,8 @@ from meshd.apps.serving.logic.failover import ControllerGroup
 from meshd.apps.serving.logic.frame_session import FrameSession
 from meshd.apps.serving.logic.tombstones import Tombstones
 from meshd.apps.serving.name_conflicts import NameConflicts
-from meshd.apps.serving.replicas import LoadedPart, ReplicaHost
+from meshd.apps.serving.replica_host import ReplicaHost
+from meshd.apps.serving.replicas import LoadedPart
 from meshd.daemon.applications import streams
 from meshd.network.streams.admission import Admission
 from meshd.network.streams.connection import Connection

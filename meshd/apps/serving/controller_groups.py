@@ -292,7 +292,7 @@ class ControllerGroups:
         spec = group.deployment.spec
         kind = OwnerKind.MODEL
         versions = group.deployment, group.deployment.wanted
-        kept = (each.spec for each in versions if self._may_keep(group, each))
+        kept = (each for each in versions if self._may_keep(group, each))
         needed = tuple(dict.fromkeys(cid for each in kept for cid in each.blobs))
         if (held := self._held.get(group.term.model)) is None or held.blobs != needed:
             held = _HeldModel((spec.name, str(group.term.model)), needed)
@@ -323,8 +323,7 @@ class _MeshView:
 
     @property
     def _rules(self) -> HostRules:
-        constraints = self.deployment.wanted.constraints or ModelConstraints()
-        return self.coverage_reader.rules(constraints, ())
+        return self.coverage_reader.rules(self.deployment.wanted)
 
     def may_control(self) -> bool:
         if not (self.may_keep and self.coverage_reader.can_control(self.context.me)):
@@ -370,13 +369,12 @@ class _MeshView:
 
 def _can_read(context: DaemonContext, deployment: Deployment, node: NodeId) -> bool:
     """Return whether a node understands all keys of a deployment, and so would enforce them."""
-    return not deployment.has_gpu_keys or V12 in advertised_by(context.node.cluster, node)
+    return not deployment.needs_v12 or V12 in advertised_by(context.node.cluster, node)
 
 
 def _may_copy(reader: CoverageReader, version: Deployment, node: NodeId) -> bool:
     """Return whether the nodes and constraints of a version let a node keep a copy of it."""
-    rules = reader.rules(version.constraints or ModelConstraints(), ())
-    return (not version.nodes or node in version.nodes) and rules.may_control(node)
+    return (not version.nodes or node in version.nodes) and reader.rules(version).may_control(node)
 
 
 def origin_of(group: ControllerGroup) -> tuple[NodeId, NodeId | None]:
@@ -402,10 +400,11 @@ def _parse_deployment(state: ControlState) -> Deployment:
 
 
 def _check_version(deployment: Deployment, model: int) -> None:
-    for cid in deployment.spec.blobs:
+    for cid in deployment.blobs:
         cids.check(cid, ProtocolError)
     is_bounded = 1 <= deployment.replicas <= deployment.replicas_max <= REPLICAS_MAX
     is_bounded &= len(deployment.places) <= PLACES_MAX and 0 <= deployment.begun_at < 1 << 63
     is_bounded &= 0 <= (deployment.origin_certificate or ("", 0))[1] < 1 << 63
+    is_bounded &= bool(deployment.server) == (deployment.spec.kind == "server")
     if not is_bounded or deployment.spec.id != model:
         raise ProtocolError("bad-message", "a model's deployment is out of bounds")

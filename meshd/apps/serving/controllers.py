@@ -16,6 +16,7 @@ from meshd.apps.serving.logic.controller import ModelController, Outgoing
 from meshd.apps.serving.logic.deployment import Deployment, ModelVersion
 from meshd.apps.serving.logic.failover import ControllerGroup
 from meshd.apps.serving.logic.host_rules import ModelConstraints
+from meshd.apps.serving.logic.server_logs import ServerLogs
 from meshd.apps.serving.logic.tombstones import REVOKED, explanation_of, new_model_id
 from meshd.apps.serving.logic.versions import VersionHandover, describe_changes, with_update
 from meshd.apps.serving.messenger import ModelMessenger
@@ -23,11 +24,13 @@ from meshd.apps.serving.model_names import MODELS_FILE, MODELS_MAX, published_mo
 from meshd.apps.serving.name_conflicts import NameConflicts
 from meshd.apps.serving.reports import describe_controller, with_handover, with_versions
 from meshd.apps.serving.schema import ServedModel, ServeRequest, UpdateModelRequest
+from meshd.apps.serving.servers.specs import requested_server
 from meshd.apps.serving.summaries import summarize
 from meshd.cluster.conditions import NodeCondition
 from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.resident_versions import with_secrets
 from meshd.daemon.saved_files import SavedFile
 from meshd.host.adapters.address import in_base58
 from meshd.node.requests.job_operator import resolve_operator
@@ -44,6 +47,7 @@ from protocols.faults import keyed
 from protocols.gpus import GPU_ACCELERATORS
 from protocols.jobspec import ANY_ACCELERATOR, CPU, PlacementSpec
 from protocols.serve import ControlState, Directory, Locate, ModelSpec, ReplicaState
+from protocols.servers import ServerSpec
 from protocols.types import NodeId
 
 TICK_S = 0.2
@@ -67,6 +71,8 @@ class ModelControllers:
         """The running controllers, keyed by model name."""
         self._handovers: dict[str, VersionHandover] = {}
         """The other versions of each model in `kept`."""
+        self.logs: dict[str, ServerLogs] = {}
+        """The output of the replicas of each model in `kept`."""
         self.groups = ControllerGroups(context, self.kept)
         self._conflicts = NameConflicts(context, self.groups)
         self._lookups = ControllerLookups(context)
@@ -92,8 +98,9 @@ class ModelControllers:
     def _report_lost_blobs(self, deployments: list[Deployment]) -> None:
         """Record which of the saved models cannot be loaded because their blobs are gone."""
         context = self._context
-        specs = (deployment.spec for deployment in deployments)
-        lost = [spec.name for spec in specs if not all(map(context.blobs.has, spec.blobs))]
+        lost = [
+            each.spec.name for each in deployments if not all(map(context.blobs.has, each.blobs))
+        ]
         if lost:
             message = f"the files of these served models are gone: {', '.join(lost)}"
             advice = f"stop each, and serve it again: meshd model stop {lost[0]}"
@@ -158,7 +165,7 @@ class ModelControllers:
         before = dict(self.kept)
         for name, controller in before.items():
             if not (group := self._group_of(controller)).is_controller:
-                del self.kept[name]
+                del self.kept[name], self.logs[name]
                 self._announce_end(controller, self._handovers.pop(name), group)
         for group in self.groups.by_model.values():
             is_new = group.is_controller and group.deployment.spec.name not in self.kept
@@ -202,7 +209,7 @@ class ModelControllers:
         deployment = self._deployment(request)
         name_of = self._context.names.name_of
         if not request.dry_run:
-            self._check_blobs(deployment.spec)
+            self._check_blobs(deployment)
             self._save([*(group.deployment for group in self.groups.own()), deployment])
             self.groups.found(deployment)
             self._follow_terms()
@@ -228,12 +235,12 @@ class ModelControllers:
             message += f"use one of kind {request.kind}; serve that under another name, or first "
             raise MeshError("wrong-kind", f"{message}run: meshd model stop {spec.name}")
         self._check_placement(request)
-        new = self._deployment(replace(request, name=spec.name))
+        new = self._deployment(replace(request, name=spec.name), group.deployment.ordered)
         changes = describe_changes(group.deployment.ordered, new, self._context.names.name_of)
         if request.retry and group.deployment.failure and not changes:
             changes = ["the version that was rolled back is tried again"]
         if changes and not request.dry_run:
-            self._check_blobs(new.spec)
+            self._check_blobs(new)
             revised = with_update(group.deployment, new)
             self._save([revised if g is group else g.deployment for g in self.groups.own()])
             group.revise(revised)
@@ -260,20 +267,26 @@ class ModelControllers:
             return None
         return replace(model, origin=name_of(group.term.origin))
 
-    def _deployment(self, request: ServeRequest) -> Deployment:
-        """Return the first version of a model as a request describes it."""
+    def _deployment(self, request: ServeRequest, present: Deployment | None = None) -> Deployment:
+        """Return a model as a request describes it. A secret may keep its value from `present`."""
+        server = requested_server(self._context, request)
         now = self._context.clock.now()
         nodes = () if request.over else self._nodes(request)
         counts = request.replicas, max(request.replicas, request.replicas_max)
-        deployment = Deployment(self._spec(request), now, self.places(request), nodes, *counts)
-        if (constraints := self._constraints(request)) != ModelConstraints():
+        spec = self._spec(request, server)
+        deployment = Deployment(spec, now, self.places(request), nodes, *counts)
+        if server and request.server:
+            earlier = present.server.job if present and present.server else None
+            job = with_secrets(server.job, request.server.secrets, earlier)
+            deployment = replace(deployment, server=replace(server, job=job))
+        if (constraints := self._constraints(request, server)) != ModelConstraints():
             deployment = replace(deployment, constraints=constraints)
         if (version := ModelVersion(request.program, request.project)) != ModelVersion():
             deployment = replace(deployment, version=version)
         return deployment
 
-    def _check_blobs(self, spec: ModelSpec) -> None:
-        for cid in spec.blobs:
+    def _check_blobs(self, version: Deployment) -> None:
+        for cid in version.blobs:
             if not self._context.blobs.has(cids.check(cid, InputError)):
                 raise NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
 
@@ -341,7 +354,7 @@ class ModelControllers:
             self._messenger.streams.check_node(node)
         self._check_hosts(request)
 
-    def _constraints(self, request: ServeRequest) -> ModelConstraints:
+    def _constraints(self, request: ServeRequest, server: ServerSpec | None) -> ModelConstraints:
         """Return the constraints of a request with their names resolved, or raise `MeshError`."""
         context = self._context
         if request.only_in_region and not request.over:
@@ -369,7 +382,8 @@ class ModelControllers:
             sunlit=request.sunlit,
         )
         placement = resolve_operator(context, placement, named)
-        gpus = request.gpus or msgspec.UNSET, request.gpu_memory_mb or msgspec.UNSET
+        limits = server.job.limits if server else request
+        gpus = limits.gpus or msgspec.UNSET, limits.gpu_memory_mb or msgspec.UNSET
         return ModelConstraints(placement, request.accelerator, request.only_in_region, *gpus)
 
     def _check_hosts(self, request: ServeRequest) -> None:
@@ -379,10 +393,12 @@ class ModelControllers:
         """
         context = self._context
         reader = self.groups.coverage_reader
-        constraints = self._constraints(request)
-        if constraints == ModelConstraints() or (context.node.roll_calls and not request.on):
+        server = requested_server(context, request)
+        constraints = self._constraints(request, server)
+        is_free = constraints == ModelConstraints() and server is None
+        if is_free or (context.node.roll_calls and not request.on):
             return
-        rules = reader.rules(constraints, ())
+        rules = reader.rules_for(constraints, (), server)
         hosts = reader.hosts(self._nodes(request))
         if hosts and all(map(rules.permanent_refusal, hosts)):
             reasons = rules.explain(hosts, rules.permanent_refusal)
@@ -444,12 +460,15 @@ class ModelControllers:
 
     def on_state(self, node: NodeId, state: ReplicaState) -> None:
         """Pass a replica's state report to the controller of its model."""
-        for handover in self._handovers.values():
-            handover.on_state(node, state, self._context.clock.now())
+        now = self._context.clock.now()
+        for name, handover in self._handovers.items():
+            handover.on_state(node, state, now)
+            for controller in (self.kept[name], *handover.controllers):
+                self.logs[name].add(controller, node, state, now)
         for controller in self.kept.values():
             if controller.deployment.version_id == state.model:
                 was_loaded = controller.is_loaded(node, state.stage)
-                controller.on_state(node, state, self._context.clock.now())
+                controller.on_state(node, state, now)
                 if controller.is_loaded(node, state.stage) != was_loaded:
                     self._wakeup.set()
 
@@ -490,6 +509,7 @@ class ModelControllers:
         name = group.deployment.spec.name
         self.kept[name] = controller = self._create_controller(group.deployment)
         self._handovers[name] = VersionHandover(self._create_controller, context.node.cluster.pace)
+        self.logs[name] = ServerLogs()
         controller.inherit(group.placement, context.clock.now())
         if group.term.number and group.is_current:
             context.driver.report(Note("model-taken-over", {"model": name}))
@@ -510,9 +530,12 @@ class ModelControllers:
         if not deployments:  # Without the file, the next start does not import the serving code.
             self._file.path.unlink()
 
-    def _spec(self, request: ServeRequest) -> ModelSpec:
-        kind = "chat" if request.kind == "chat" else "onnx"
-        fields = [request.name, kind, request.parts, request.memory_mb << 20]
+    def _spec(self, request: ServeRequest, server: ServerSpec | None) -> ModelSpec:
+        kind = "onnx" if request.kind == "embedding" else request.kind
+        memory_mb = server.job.limits.memory_mb if server else request.memory_mb
+        if memory_mb is None or (kind == "server" and server is None):
+            raise InputError("bad-service", "a server needs 'server', and other models 'memory_mb'")
+        fields = [request.name, kind, request.parts, memory_mb << 20]
         fields += [request.quota_hz, request.vocabulary, request.context]
         model = new_model_id(self._context.clock.now(), self._context.laboratory.random_id())
         try:
@@ -520,7 +543,7 @@ class ModelControllers:
         except msgspec.ValidationError as error:
             raise InputError("bad-service", f"the model cannot be served: {error}") from None
         is_whole = len(spec.parts) == 1 and spec.public_kind == request.kind
-        if not (is_whole if spec.kind == "onnx" else spec.vocabulary and spec.context):
+        if not (server or (is_whole if spec.kind == "onnx" else spec.vocabulary and spec.context)):
             message = (
                 "an onnx model has one part, an embedding model has one part and a vocabulary, "
                 "and a chat model has a vocabulary and a context"

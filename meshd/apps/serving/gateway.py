@@ -51,6 +51,7 @@ LOCATE_EVERY = 5
 _INPUTS = {
     "chat": "messages (use meshd model infer --prompt)",
     "embedding": "texts at /v1/embeddings",
+    "server": "HTTP requests (see meshd model endpoint)",
 }
 """The input that each kind of model takes instead of arrays, for "wrong-kind" errors."""
 
@@ -85,7 +86,7 @@ class ModelClient:
     request can be sent without first asking another node.
 
     A stream of frames follows an update. A text is tokenised for one version, so an update replaces
-    the client of a language or embedding model, and the old client finishes its requests.
+    the client of any other kind of model, and the old client finishes its requests.
     """
 
     def __init__(
@@ -168,7 +169,7 @@ class ModelClient:
         """Register a session for the duration of a `with` block, and yield its random id."""
         number = self.context.laboratory.random_id()
         self.sessions[number] = session
-        self._refresh_delays()
+        self.refresh_delays()
         try:
             yield number
         finally:
@@ -272,12 +273,12 @@ class ModelClient:
                     self.controller = find_model(self.context, self.name).controller
                 version = spec.id if spec and self.is_replaced else None
                 self.messenger.send(self.controller, Locate(self.name, self._usage, None, version))
-            if self.sessions:
-                self._refresh_delays()
+            if self.sessions or (self.users and self.kind == "server"):
+                self.refresh_delays()
                 self._send_heartbeats()
             await trio.sleep(HEARTBEAT_NS / SECOND)
 
-    def _refresh_delays(self) -> None:
+    def refresh_delays(self) -> None:
         context = self.context
         self.delays = context.node.router.peek_delays_from(context.me, context.clock.now())
 
@@ -342,7 +343,7 @@ class Gateway:
 
         Args:
             name: The name of the model.
-            kind: The kind of model that the caller needs: "onnx", "chat" or "embedding".
+            kind: The kind of model that the caller needs: "onnx", "chat", "embedding" or "server".
             wait_s: How long to wait for the controller's first reply.
 
         Raises:

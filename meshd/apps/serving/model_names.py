@@ -2,12 +2,15 @@
 records.
 """
 
+from contextlib import suppress
 from typing import NamedTuple
+
+import msgspec
 
 from meshd.base.names import did_you_mean, matching_models
 from meshd.cluster.conditions import NodeCondition
 from meshd.daemon.context import DaemonContext
-from protocols.errors import NotFound
+from protocols.errors import MALFORMED, NotFound
 from protocols.features import MODEL, MODEL_NAME_MAX
 from protocols.types import Instant, NodeId
 
@@ -30,6 +33,20 @@ class PublishedModel(NamedTuple):
     name: str
     kind: str
     controller: NodeId
+
+
+class _Addressed(msgspec.Struct):
+    """The field by which a request in OpenAI's format names its model."""
+
+    model: str
+
+
+def server_named_in(context: DaemonContext, body: bytes) -> str | None:
+    """Return the name of the user's server that a request's JSON body names, or else None."""
+    with suppress(NotFound, *MALFORMED):
+        model = find_model(context, msgspec.json.decode(body, type=_Addressed).model, orphaned=True)
+        return model.name if model.kind == "server" else None
+    return None
 
 
 def published_models(context: DaemonContext) -> list[PublishedModel]:

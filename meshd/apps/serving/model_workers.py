@@ -1,6 +1,6 @@
 """Fetch the blobs of a served model, and start a dedicated worker process that can read them."""
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from pathlib import Path
 
@@ -47,11 +47,8 @@ async def model_worker_with(
     Raises:
         MeshError: If a blob cannot be fetched, the worker cannot be started, or its GPU fails.
     """
-    names = [cids.check(cid, ProtocolError) for cid in files.values()]
-    wanted = dict.fromkeys(names)
-    with holding(context, OwnerKind.MODEL, wanted):
-        await _fetch_verified(context, wanted, source)
-        with context.blobs.using(*names) as paths:
+    async with fetched_blobs(context, files.values(), source):
+        with context.blobs.using(*files.values()) as paths:
             named = dict(zip(files, paths, strict=True))
             async with claim() as grant:
                 if (open_modelled := context.laboratory.open_model_worker) is not None:
@@ -60,6 +57,17 @@ async def model_worker_with(
                     opening = _open_watched(context, named, grant)
                 async with opening as worker:
                     yield worker
+
+
+@asynccontextmanager
+async def fetched_blobs(
+    context: DaemonContext, blobs: Iterable[Cid], source: NodeId
+) -> AsyncIterator[None]:
+    """Fetch and verify the blobs of a replica, and hold them during the block."""
+    wanted = dict.fromkeys(cids.check(cid, ProtocolError) for cid in blobs)
+    with holding(context, OwnerKind.MODEL, wanted):
+        await _fetch_verified(context, wanted, source)
+        yield
 
 
 @asynccontextmanager

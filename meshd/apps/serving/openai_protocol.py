@@ -25,7 +25,14 @@ from protocols.errors import InputError, MeshError, NotFound
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
 
-_STATUS = {"over-quota": 429, "replica-busy": 429, "watchers-full": 429, "wrong-kind": 400}
+_STATUS = {
+    "over-quota": 429,
+    "replica-busy": 429,
+    "watchers-full": 429,
+    "wrong-kind": 400,
+    "streams-full": 429,
+    "replica-lost": 502,
+}
 """HTTP status for each meshd error code whose status does not follow from its exception class."""
 
 _TYPES = {400: "invalid_request_error", 404: "invalid_request_error", 429: "rate_limit_error"}

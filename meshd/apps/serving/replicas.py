@@ -1,18 +1,15 @@
-"""Host model replicas on this node: load them when controllers ask, and serve their requests."""
+"""Run the requests of a replica of an ONNX model or a language model, in a model worker."""
 
 from collections import deque
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
-from typing import Literal, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import trio
 from msgspec.structs import replace
 
 from meshd.apps.serving.forwarded_steps import ForwardedSteps
 from meshd.apps.serving.gpu_claims import GpuClaims
+from meshd.apps.serving.hosted_replica import HostedReplica
 from meshd.apps.serving.logic.kv_caches import ANSWERS_MAX, KvCache, KvCaches
-from meshd.apps.serving.logic.quota import RequestQuota
-from meshd.apps.serving.logic.replica_gpus import demand_of, sharing_key
 from meshd.apps.serving.logic.request_queue import RequestQueue
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_calls import (
@@ -25,8 +22,7 @@ from meshd.apps.serving.model_calls import (
 )
 from meshd.apps.serving.model_worker import ModelWorker
 from meshd.apps.serving.model_workers import MODEL_FILE, model_worker_with
-from meshd.core import ReplicaLoadChanged
-from meshd.core.gpus import GPU_SHORTAGE, GpuGrant
+from meshd.core.gpus import GPU_SHORTAGE
 from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.timeouts import real_now
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
@@ -43,25 +39,10 @@ from protocols.serve import (
     Inferred,
     Load,
     Rejected,
-    ReplicaState,
     SampledToken,
     Step,
-    Unload,
 )
-from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
-
-REPLICAS_A_SLOT_MAX = 8
-"""Maximum number of replicas that a node hosts for each of its job slots.
-
-The stages and versions of one model count as one replica, so that a single node can run all of its
-stages, and a full node can be updated.
-"""
-
-LEASE_S = 300.0
-"""Lease of a replica: it is unloaded if its controller sends no load request for this long."""
-
-METER_S = 1.0
-"""Interval at which the computing time of a node's replicas is reported to the node."""
+from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
 QUEUED_MAX = 1_024
 """Maximum number of requests queued at one replica. Further ones are rejected as "replica-busy"."""
@@ -90,16 +71,6 @@ ENDED_ANSWERS_MAX = 256
 A `DropCache` message can overtake the session's last step, which must not recreate the cache.
 """
 
-_REFUSALS = {
-    "draining": "it is drained",
-    "disk-full": "its disk is full",
-    "store-failed": "it cannot write to its disk",
-    "remote-not-allowed": "it does not accept remote jobs",
-    "kind-not-allowed": "it does not run models",
-    "no-slots": "it has no slots",
-}
-"""The explanation of each code with which a node declines work whatever its load."""
-
 Work: TypeAlias = Infer | Step | CacheRows | DropCache
 """Any message that a replica processes through its request queue."""
 
@@ -119,7 +90,7 @@ class _Queued(NamedTuple):
         return 0
 
 
-class LoadedPart:
+class LoadedPart(HostedReplica):
     """A replica on this node: a whole model, or one stage of a model, loaded in a worker process.
 
     Frames are queued fairly among their sessions, so that a single query does not wait behind a
@@ -134,38 +105,19 @@ class LoadedPart:
         controller: NodeId,
         load: Load,
     ) -> None:
-        self.controller = controller
-        self.model = load.model_id
-        """The id of the model, which all of its versions share."""
-        self.term = load.term
-        """The number of the term in which `controller` has last renewed the lease."""
-        self.lease = trio.move_on_at(trio.current_time() + LEASE_S)
-        """Cancel scope that stops the replica. Each load request extends its deadline."""
-        self.state: Literal["loading", "ready", "failed"] = "loading"
-        self._context = context
-        self._messenger = messenger
-        self._spec = load.spec
-        self._stage = load.stage
+        super().__init__(context, messenger, claims, controller, load)
         self._accelerator = load.accelerator or ANY_ACCELERATOR
-        self._claims = claims
-        self._demand = demand_of(load.accelerator, load.gpus, load.gpu_memory_mb)
-        self._claim_key = sharing_key(load, self._demand)
-        self._grant: GpuGrant | None = None
-        self._wait = ""
-        """The reason why the replica cannot load yet, or ""."""
         self._queue = RequestQueue[_Queued]()
         self._running: list[_Queued] = []
         """The requests that have left the queue, which `abandon` rejects if the worker fails."""
         self._batch_bytes = BATCH_BYTES_MAX if load.spec.vocabulary is None else 0
         """The input size up to which a frame is joined by others in the next batch."""
         self._wakeup = trio.lowlevel.ParkingLot()
-        self._quota = RequestQuota(load.spec.quota)
         self._caches = KvCaches()
         self._forwarded = ForwardedSteps()
         self._ended: deque[int] = deque(maxlen=ENDED_ANSWERS_MAX)
         self._batches: bool | None = None
-        self._busy_ns = self._reported_ns = 0
-        self._reported_at = real_now()
+        self._busy_ns = 0
         self._busy_since: Instant | None = None
 
     @property
@@ -174,25 +126,24 @@ class LoadedPart:
         return self._busy_ns + (0 if self._busy_since is None else real_now() - self._busy_since)
 
     async def run(self) -> None:
-        """Fetch and load the model, then process requests until cancelled by the end of the lease.
+        with self.lease:
+            await self._serve()
 
-        Raises:
-            MeshError: If the model cannot be fetched or loaded, or if its worker fails.
-        """
+    async def _serve(self) -> None:
         spec = self._spec
         part = self._spec.parts[self._stage]
         files = {MODEL_FILE: part.model} | ({WEIGHTS_FILE: part.weights} if part.weights else {})
         advertised = accelerators_in(self._context.node.config.features)
         offered = serving_accelerators(advertised, self._context.config.accelerator)
-        offered = usable_accelerators(offered, has_gpu=bool(self._demand.gpus))
-        claim = self._claim_gpus if self._demand.gpus else nullcontext
+        offered = usable_accelerators(offered, has_gpu=bool(self.demand.gpus))
+        claim = self._claim_gpus
         async with model_worker_with(self._context, files, self.controller, claim) as worker:
             path = str(worker.folder / MODEL_FILE)
             takes_tokens = spec.vocabulary is not None
             call = OpenModel(
                 spec.kind, path, spec.memory_bytes, spec.context, offered, takes_tokens
             )
-            await worker.ask(replace(call, accelerator=self._accelerator, gpus=self._demand))
+            await worker.ask(replace(call, accelerator=self._accelerator, gpus=self.demand))
             self.state = "ready"
             self.report()
             while True:
@@ -205,27 +156,10 @@ class LoadedPart:
                 self._busy_ns += real_now() - self._busy_since
                 self._busy_since = None
 
-    @asynccontextmanager
-    async def _claim_gpus(self) -> AsyncIterator[GpuGrant]:
-        """Hold the replica's GPUs. Until it has them, its reports say that it waits."""
-        node = self._context.node
-        self._wait = f"{node.config.name}: it waits for a running shard to free a GPU"[:TEXT_MAX]
-        operator = node.trust.operator_of(self.controller) or ""
-        async with self._claims.holding(self._claim_key, self._demand, operator) as grant:
-            self._grant = grant
-            self._wait = ""
-            yield grant
-
     def report(self) -> None:
         """Send the replica's state and utilisation to its controller, and free idle KV caches."""
         now = real_now()
-        computed_ns = self.computed_ns
-        busy = min(1.0, (computed_ns - self._reported_ns) / max(1, now - self._reported_at))
-        self._reported_ns = computed_ns
-        self._reported_at = now
-        state = ReplicaState(
-            self._spec.id, self._stage, self.state, busy, self._batches, message=self._wait
-        )
+        state = replace(self._status(self.computed_ns, now), batches=self._batches)
         self._messenger.send(self.controller, state)
         for session in self._forwarded.pending_sessions():
             self._caches.touch(session, now)
@@ -243,13 +177,9 @@ class LoadedPart:
         if is_full or self._queue.size + queued.size > QUEUED_BYTES_MAX:
             return reject(self._messenger, node, work, "replica-busy", "the request queue is full")
         is_first_step = isinstance(work, Step) and _is_first(work)
-        if (isinstance(work, Infer) or is_first_step) and (
-            wait := self._quota.admit(node, queued.at)
-        ):
-            message = f"the limit is {self._spec.quota:g} requests per second; retry in "
-            return reject(
-                self._messenger, node, work, "over-quota", f"{message}{wait / SECOND:.3f} s"
-            )
+        is_counted = isinstance(work, Infer) or is_first_step
+        if is_counted and (message := self._over_quota(node, queued.at)):
+            return reject(self._messenger, node, work, "over-quota", message)
         flow = (node, work.session) if isinstance(work, Infer) else None
         self._queue.push(flow, queued, queued.size)
         self._wakeup.unpark_all()
@@ -265,7 +195,7 @@ class LoadedPart:
         """Reject all queued requests after the replica has stopped, so that clients retry
         elsewhere.
         """
-        self.state = "failed"
+        super().abandon()
         while self._queue:
             self._running.append(self._queue.pop())
         for node, work, _ in self._running:
@@ -404,141 +334,3 @@ def reject(messenger: ModelMessenger, node: NodeId, work: Work, code: str, messa
         messenger.send(node, Rejected(work.session, work.number, code, message[:TEXT_MAX]))
     elif isinstance(work, Step):
         messenger.send(work.client, Rejected(work.session, work.attempt, code, message[:TEXT_MAX]))
-
-
-class ReplicaHost:
-    """Loads and unloads the replicas on this node, and passes each request to the right one.
-
-    The node takes replicas under the same conditions as shards, and another operator gets the
-    same share of them as of its slots.
-    """
-
-    def __init__(
-        self, context: DaemonContext, messenger: ModelMessenger, nursery: trio.Nursery
-    ) -> None:
-        self._context = context
-        self._messenger = messenger
-        self._nursery = nursery
-        self._parts: dict[tuple[int, int], LoadedPart] = {}
-        self._claims = GpuClaims(context.driver, nursery)
-        self._unloaded_ns = 0
-        """The total computing time of the replicas that have been unloaded."""
-        self._is_metering = False
-
-    def controllers(self) -> list[NodeId]:
-        """Return the controller of each replica on this node."""
-        return [part.controller for part in self._parts.values()]
-
-    def on_load(self, controller: NodeId, load: Load) -> None:
-        """Start a replica or renew its lease, and report its state or a refusal to the
-        controller.
-        """
-        part = self._parts.get((load.spec.id, load.stage))
-        if self._context.node.trust.is_revoked(controller):
-            return
-        if part is not None:
-            if part.controller == controller or (load.term, controller) > (
-                part.term,
-                part.controller,
-            ):
-                part.controller = controller
-                part.term = load.term
-                part.lease.deadline = trio.current_time() + LEASE_S
-                part.report()
-        elif (error := self._refusal(controller, load.model_id)) is not None:
-            self._fail(controller, load, error)
-        elif load.stage < len(load.spec.parts):
-            part = LoadedPart(self._context, self._messenger, self._claims, controller, load)
-            self._parts[load.spec.id, load.stage] = part
-            self._nursery.start_soon(self._run, part, load)
-            if not self._is_metering:
-                self._is_metering = True
-                self._nursery.start_soon(self._meter)
-            part.report()
-
-    def _refusal(self, controller: NodeId, model: int) -> MeshError | None:
-        """Return the reason why this node takes no new replica of a model, or None if it does."""
-        node = self._context.node
-        runner = node.scheduler.runner
-        if code := runner.policy_refusal(controller, "onnx"):
-            return MeshError(code, _REFUSALS.get(code, "it does not trust the model's controller"))
-        others = {p.model: p.controller for p in self._parts.values() if p.model != model}
-        if len(others) >= REPLICAS_A_SLOT_MAX * self._context.config.slots:
-            limit = f"the limit is {REPLICAS_A_SLOT_MAX} per slot"
-            return MeshError("replicas-full", f"it holds {len(others)} replicas; {limit}")
-        operator = node.trust.operator_of(controller)
-        theirs = sum(node.trust.operator_of(each) == operator for each in others.values())
-        quota = runner.foreign_quota(controller)
-        if quota is not None and theirs >= REPLICAS_A_SLOT_MAX * quota:
-            message = f"it holds {theirs} replicas of this operator, which is the operator's share"
-            return MeshError("replicas-full", message)
-        return None
-
-    def on_unload(self, controller: NodeId, unload: Unload) -> None:
-        """Stop a replica, provided that the request comes from its present controller."""
-        part = self._parts.get((unload.model, unload.stage))
-        if part is not None and part.controller == controller:
-            part.lease.cancel()
-
-    def unload_model(self, model: int) -> None:
-        """Stop the replicas of a model that has ended."""
-        for part in self._parts.values():
-            if part.model == model:
-                part.state = "failed"
-                part.lease.cancel()
-
-    def _unload_revoked(self) -> None:
-        """Stop the replicas whose controller is revoked. A rightful one may load them again."""
-        for part in self._parts.values():
-            if self._context.node.trust.is_revoked(part.controller):
-                part.lease.cancel()
-
-    def on_work(self, node: NodeId, work: Work) -> None:
-        """Pass a request to the replica that it addresses, or reject it as "not-loaded"."""
-        if isinstance(work, DropCache):
-            for (model, _), each in self._parts.items():
-                if model == work.model:
-                    each.end_answer(node, work)
-            return
-        if isinstance(work, Step):
-            self._messenger.streams.route_around(work.silent)
-        part = self._parts.get((work.model, 0 if isinstance(work, Infer) else work.stage))
-        if part is None or self._context.node.trust.is_revoked(part.controller):
-            return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
-        part.take(node, work)
-
-    async def _run(self, part: LoadedPart, load: Load) -> None:
-        try:
-            with part.lease:
-                await part.run()
-        except MeshError as error:
-            self._fail(part.controller, load, error)
-        del self._parts[load.spec.id, load.stage]
-        self._unloaded_ns += part.computed_ns
-        part.abandon()
-
-    async def _meter(self) -> None:
-        """Tell the node how many slots its replicas keep busy, until the last one is unloaded.
-
-        The figure is rounded down to a hundredth, and the rest is carried over to the next one.
-        Each round also unloads the replicas of revoked controllers.
-        """
-        counted_ns = self._unloaded_ns
-        slots = 0.0
-        while self._parts or slots:
-            began = real_now()
-            await trio.sleep(METER_S)
-            self._unload_revoked()
-            elapsed_ns = real_now() - began
-            total_ns = self._unloaded_ns + sum(part.computed_ns for part in self._parts.values())
-            percent = 100 * (total_ns - counted_ns) // elapsed_ns
-            counted_ns += percent * elapsed_ns // 100
-            if percent / 100 != slots:
-                slots = percent / 100
-                self._context.driver.post(ReplicaLoadChanged(slots))
-        self._is_metering = False
-
-    def _fail(self, controller: NodeId, load: Load, error: MeshError) -> None:
-        message = f"{self._context.node.config.name}: {error.message}"[:TEXT_MAX]
-        state = ReplicaState(load.spec.id, load.stage, "failed", code=error.code, message=message)
-        self._messenger.send(controller, state)

@@ -16,6 +16,8 @@ from meshd.apps.serving.schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.orbits.sky.timescale import format_time
+from meshd.scheduler.residents.changes import program_text
+from meshd.scheduler.residents.secrets import mask, secrets_of
 from protocols.types import MILLISECOND, NodeId
 
 
@@ -25,13 +27,13 @@ def with_versions(model: ServedModel, deployment: Deployment) -> ServedModel:
     identity = ordered.identity
     previous = None
     if deployment.update:
-        former = deployment.identity
-        previous = ModelVersionRow(former.number, former.program, program_hash(deployment.spec))
+        number = deployment.identity.number
+        previous = ModelVersionRow(number, _program_of(deployment), program_hash(deployment))
     model = replace(
         model,
         version=identity.number,
-        program=identity.program,
-        program_hash=program_hash(ordered.spec),
+        program=_program_of(ordered),
+        program_hash=program_hash(ordered),
         project=identity.project,
         previous=previous,
     )
@@ -39,6 +41,13 @@ def with_versions(model: ServedModel, deployment: Deployment) -> ServedModel:
         return model
     code, message = deployment.failure
     return replace(model, rolled_back=True, update_code=code, update_message=message)
+
+
+def _program_of(version: Deployment) -> str:
+    if not version.server:
+        return version.identity.program
+    job = version.server.job
+    return mask(program_text(job), secrets_of(job).values())
 
 
 def with_handover(
@@ -85,7 +94,7 @@ def describe_controller(context: DaemonContext, controller: ModelController) -> 
         keeper=name_of(context.me),
         status="ready" if controller.is_ready else "failed" if failure else "loading",
         over=[place.name for place in deployment.places] or ["everywhere"] * (not deployment.nodes),
-        stages=len(deployment.spec.parts),
+        stages=deployment.spec.stage_count,
         begun_at=format_time(deployment.begun_at),
         code=failure.code if failure else "",
         message=controller.diagnosis() or (failure.message if failure else ""),

@@ -8,11 +8,12 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from meshd.daemon.api.schema import NonEmpty, Request
+from meshd.daemon.api.schema import JsonObject, NonEmpty, Request
 from meshd.daemon.api.schema.base import ProjectName
 from protocols.bounds import Name, Text
 from protocols.gpus import GpuMemory, PositiveGpuCount
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, Outline
+from protocols.servers import ServerSettings
 
 WINDOW_MAX = 64
 """Maximum number of inference frames that one client may have in flight."""
@@ -27,6 +28,17 @@ Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
 Replicas: TypeAlias = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 
 
+class ServerRequest(Request, frozen=True):
+    """A user's own HTTP server, as a part of a request to serve or update a model."""
+
+    spec: JsonObject
+    """A job with one command, as for a resident program. It has the limits of memory and GPUs."""
+    settings: ServerSettings = ServerSettings()
+    """The server's port, health check and concurrency."""
+    secrets: dict[str, str | None] = msgspec.field(default_factory=dict)
+    """Variables whose values are never shown. In an update, null keeps the present value."""
+
+
 class ServeRequest(Request, frozen=True):
     """A request to keep a model loaded for inference. If neither `over` nor `on` is given, replicas
     are placed near the model's clients.
@@ -36,16 +48,16 @@ class ServeRequest(Request, frozen=True):
     """The name by which clients address the model: 1 to 64 letters, digits, dots, underscores and
     hyphens.
     """
-    kind: Literal["onnx", "chat", "embedding"]
+    kind: Literal["onnx", "chat", "embedding", "server"]
     """`onnx` for a model that maps arrays to arrays, `chat` for a language model, `embedding` for
-    a model that maps texts to vectors.
+    a model that maps texts to vectors, `server` for a user's own HTTP server.
     """
-    parts: list[tuple[str, str | None]]
+    parts: list[tuple[str, str | None]] = msgspec.field(default_factory=list)
     """One pair for each pipeline stage: the content id of its ONNX model, and that of its external
-    weights or null. An `onnx` model has exactly one part.
+    weights or null. An `onnx` model has exactly one part, and a server has none.
     """
-    memory_mb: Annotated[int, Meta(ge=1, le=1 << 20)]
-    """Memory limit for a replica, in MiB."""
+    memory_mb: Annotated[int, Meta(ge=1, le=1 << 20)] | None = None
+    """Memory limit for a replica, in MiB. Every kind needs it but a server, whose `spec` has it."""
     vocabulary: str | None = None
     """Content id of the model's tokenizer and its settings; null for an `onnx` model."""
     context: int = 0
@@ -104,6 +116,8 @@ class ServeRequest(Request, frozen=True):
     """
     gpu_memory_mb: GpuMemory | None = None
     """The part of one GPU that each replica reserves and may use, in MiB; null for whole GPUs."""
+    server: ServerRequest | None = None
+    """The program of a model of the kind `server`; null for any other kind."""
 
 
 class UpdateModelRequest(ServeRequest, frozen=True, kw_only=True):
@@ -153,6 +167,21 @@ class ReplicaRow(msgspec.Struct):
     """
     version: int = 1
     """Number of the version that the replica holds. Those of a new one are successors."""
+
+
+class ServerLog(msgspec.Struct):
+    """The end of the output of a served server on one node."""
+
+    node: str
+    """Id of the node."""
+    node_name: str
+    """Name of the node."""
+    version: int
+    """Number of the version that has written it."""
+    time: str
+    """Time at which the controller has last received new output."""
+    text: str
+    """The last 4,000 characters of stdout and stderr, with the values of secrets masked."""
 
 
 class ClientRow(msgspec.Struct):
@@ -219,7 +248,9 @@ class ServedModel(msgspec.Struct):
     name: str
     """The name by which clients address the model."""
     kind: str
-    """`onnx` for a model that maps arrays to arrays, `chat` for a language model."""
+    """`onnx` for a model that maps arrays to arrays, `chat` for a language model, `embedding` for
+    a model that maps texts to vectors, `server` for a user's own HTTP server.
+    """
     keeper: str
     """Name of the model's controller: the node at which it was served, which places its
     replicas.
@@ -261,7 +292,7 @@ class ServedModel(msgspec.Struct):
     version: int | None = None
     """Number of the version last ordered, starting at 1; null if it is not known here."""
     program: str = ""
-    """The file, folder or Hugging Face name of the version last ordered; empty if not known."""
+    """The file, folder, Hugging Face name or command of the version last ordered, or empty."""
     program_hash: str = ""
     """Content id of that version's only file, or of the list of its files; empty if not known."""
     project: str = ""

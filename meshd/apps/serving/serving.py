@@ -10,7 +10,8 @@ from meshd.apps.serving.gateway import Gateway
 from meshd.apps.serving.logic.tombstones import Tombstone
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_workers import FOLDER
-from meshd.apps.serving.replicas import ReplicaHost
+from meshd.apps.serving.replica_host import ReplicaHost
+from meshd.apps.serving.servers.relay import ServerRelay
 from meshd.apps.serving.summaries import Summaries
 from meshd.daemon.applications.streams import MeshStreams
 from meshd.daemon.context import DaemonContext
@@ -33,6 +34,7 @@ class Serving:
         self.host = ReplicaHost(context, messenger, nursery)
         self.gateway = Gateway(context, messenger, nursery, self.controllers.groups.tombstones)
         self.chats = Chats(self.gateway)
+        self.relay = ServerRelay(self.gateway)
         self.summaries = Summaries(context, messenger)
         self.controllers.groups.on_ended = self._on_ended
         messenger.on_message = self._on_message

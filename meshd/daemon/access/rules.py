@@ -191,7 +191,11 @@ _REQUESTS: dict[AccessRule, tuple[str, ...]] = {
         "POST /v1/dashboard/close",
         "POST /v1/heartbeat",
     ),
-    AccessRule(_READ_OWN, "model"): ("GET /v1/served", "GET /v1/served/{model}"),
+    AccessRule(_READ_OWN, "model"): (
+        "GET /v1/served",
+        "GET /v1/served/{model}",
+        "GET /v1/served/{model}/logs",
+    ),
     AccessRule(_CHANGE_OWN, "model"): (
         "POST /v1/served",
         "POST /v1/served/check",

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import re
 import socket
+import struct
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias, cast
@@ -40,8 +41,11 @@ BACKLOG = 4_096
 RECHECK_S = 1.0
 """Interval at which the token of a request that streams or waits is checked again."""
 
-_INFERENCE = re.compile(r"POST /v1/(chat/completions|completions|embeddings)|GET /v1/models(/.*)?")
-"""Pattern for the method and path of the OpenAI-compatible routes."""
+_INFERENCE = re.compile(
+    r"POST /v1/(chat/completions|completions|embeddings|{path:path})|GET /v1/models(/.*)?"
+    r"|\w+ /models/.*"
+)
+"""Pattern for the method and path template of the routes that lead to served models."""
 
 _LOOPBACK = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?")
 """Pattern for a loopback Host header. Any port matches, since `ssh -L` may forward another."""
@@ -162,6 +166,10 @@ class CapabilityGuard:
             return await self._serve_while(check, request, send)
         await discard(request.stream())
         await answer(scope, receive, send)
+
+    def has_path(self, path: str) -> bool:
+        """Return whether any route has a path, whatever its method."""
+        return any(pattern.match(path) for _, _, pattern in self._routes)
 
     def _route_of(self, request: Request) -> str:
         """Return a request's method and path template, or "" if its path has no such method.
@@ -316,4 +324,9 @@ async def _answer_or_close(
         await app(scope, receive, note_progress)
     finally:
         if is_unfinished:
+            if (
+                scope["http_version"] == "1.0"
+            ):  # Its client would take an orderly close for the end.
+                with suppress(OSError):
+                    stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             await trio.aclose_forcefully(stream)

@@ -71,16 +71,22 @@ class ResidentFiles(NamedTuple):
     log: int
     """The pipe that takes the program's stdout and stderr to the daemon."""
     channel: int
-    """The socket through which the program reaches its daemon."""
+    """The socket through which the program reaches its daemon, or its daemon a server."""
     lock: int
     """The locked file that keeps a second copy from starting while any process has it open."""
     account: FolderAccount
     """The account with which the folder's quota is checked."""
+    http_port: int | None = None
+    """The `http_port` of a served server, or None for a resident program."""
+
+    @property
+    def is_server(self) -> bool:
+        return self.http_port is not None
 
     @property
     def descriptors(self) -> tuple[int, ...]:
         """The open files that the program inherits besides its streams."""
-        return (self.channel, self.lock)
+        return (self.lock,) if self.is_server else (self.channel, self.lock)
 
 
 class LentFiles(NamedTuple):

@@ -52,9 +52,16 @@ class ResidentHost:
 
 
 class ResidentProcess:
-    """One run of a resident program, which keeps its own files in `folder`."""
+    """One run of a resident program, which keeps its own files in `folder`.
 
-    def __init__(self, host: ResidentHost, order: RunResident, folder: Path) -> None:
+    Args:
+        http_port: The setting of a served server, which runs as such a program, or else None.
+    """
+
+    def __init__(
+        self, host: ResidentHost, order: RunResident, folder: Path, http_port: int | None = None
+    ) -> None:
+        self._http_port = http_port
         self._host = host
         self._order = order
         self._folder = folder.resolve()
@@ -130,6 +137,7 @@ class ResidentProcess:
                 mark = mark_of(self._folder)
                 account = await trio.to_thread.run_sync(self._open_account)
                 files = ResidentFiles(bytes(self._folder), mark, log.writer, channel, lock, account)
+                files = files._replace(http_port=self._http_port)
                 self._worker = await self._start(held, files, log)
                 ended = await self._await_end(self._worker, log, account)
             if self._until_stop.cancelled_caught and self._worker and not self._loan.failure:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import psutil
 import trio
 
-from meshd.apps.serving.routes import ModelsApi
+from meshd.apps.serving.models_api import ModelsApi
 from meshd.apps.serving.serving import Serving
 from meshd.core import (
     Effect,

@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.routing import Route
 
 from meshd.apps.files.routes import FilesApi
-from meshd.apps.serving.routes import ModelsApi
+from meshd.apps.serving.models_api import ModelsApi
 from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.api.routes import Operation, control_app
 from meshd.daemon.applications.loader import Applications

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from meshd.apps.serving import replicas
+from meshd.apps.serving import replica_host
 from meshd.apps.serving.models.package import package_onnx
 from meshd.apps.serving.schema import ServeRequest
 from meshd.daemon.daemon import Daemon
@@ -176,7 +176,7 @@ def test_another_operator_gets_only_its_share_of_replicas(monkeypatch: pytest.Mo
         hosts = {name: running[name].serving.host for name in hosts_of(mesh)}
         return {operators[n] == operators["origin"]: len(h.controllers()) for n, h in hosts.items()}
 
-    monkeypatch.setattr(replicas, "REPLICAS_A_SLOT_MAX", 1)
+    monkeypatch.setattr(replica_host, "REPLICAS_A_SLOT_MAX", 1)
     timeline = tuple(
         ServeModel(
             source="origin", name=f"m{n}", on=("a", "b"), replicas=2, operator="any", at="3s"

@@ -148,7 +148,7 @@ def test_a_node_of_the_last_release_gets_no_version_that_asks_for_gpus(
 
     _, hosts = simulate((replace(SERVE_ON_A, on=("b", "a")),), 25, look, **ONE_GPU)
     assert (hosts[9], hosts[-1]) == (["b"], ["a"])
-    assert seen_by_old and not any(group.deployment.has_gpu_keys for group in seen_by_old)
+    assert seen_by_old and not any(group.deployment.needs_v12 for group in seen_by_old)
 
 
 @pytest.mark.linux("NVIDIA's driver")

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from meshd.apps.serving import replicas
+from meshd.apps.serving import hosted_replica, replicas
 from meshd.apps.serving.logic.request_queue import RequestQueue
 from meshd.apps.serving.model_calls import Call, Reply, RunFrames
 from meshd.host.config import Config
@@ -74,7 +74,8 @@ class Replica:
             yield self
 
         monkeypatch.setattr(replicas, "model_worker_with", open_worker)
-        monkeypatch.setattr(replicas, "real_now", lambda: round(trio.current_time() * SECOND))
+        for module in (replicas, hosted_replica):
+            monkeypatch.setattr(module, "real_now", lambda: round(trio.current_time() * SECOND))
         node = SimpleNamespace(config=SimpleNamespace(features=()))
         context: Any = SimpleNamespace(node=node, config=Config())
         messenger: Any = self

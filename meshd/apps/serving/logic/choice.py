@@ -60,13 +60,32 @@ def serving_nodes(directory: Directory, excluded: Container[NodeId], now: Instan
     return nodes or [node for node, _ in directory.ready if node not in excluded]
 
 
+def place_nodes(
+    directory: Directory,
+    delays: Mapping[NodeId, Duration],
+    excluded: Container[NodeId],
+    now: Instant,
+) -> list[NodeId]:
+    """Return those `serving_nodes` that serve the same place as the nearest one.
+
+    A node to which no route is known counts only if there is no other.
+    """
+    nodes = serving_nodes(directory, excluded, now)
+    nodes = [node for node in nodes if node in delays] or nodes
+    nearest = min(nodes, key=lambda node: delays.get(node, HOUR), default=None)
+    assigned = [(n, a.place) for a in directory.assignments for n in assignment_order(a, now)]
+    places = {place for node, place in assigned if node == nearest}
+    near = {node for node, place in assigned if place in places}
+    return [node for node in nodes if node in near] or nodes
+
+
 def replica_nodes(directory: Directory) -> list[set[NodeId]]:
     """Return, for each stage of a model, the nodes that have loaded it or are assigned to it."""
     assert directory.spec is not None
     assigned = [(n, a.stage) for a in directory.assignments for n in assignment_order(a, 0)]
     return [
         {node for node, its in (*directory.ready, *assigned) if its == stage}
-        for stage in range(len(directory.spec.parts))
+        for stage in range(directory.spec.stage_count)
     ]
 
 
@@ -103,7 +122,7 @@ def route_of(
     }
     place = firsts[nearest(firsts)[0]] if firsts else None
     route = []
-    for stage in range(len(directory.spec.parts)):
+    for stage in range(directory.spec.stage_count):
         assignments = (
             assignment
             for assignment in directory.assignments

@@ -28,6 +28,7 @@ from protocols.bounds import TEXT_MAX
 from protocols.jobspec import ANY_ACCELERATOR
 from protocols.serve import (
     ASSIGNMENTS_MAX,
+    NOT_LOADED,
     Directory,
     Load,
     ReplicaAssignment,
@@ -93,6 +94,8 @@ class Replica:
     """The most recent time at which the replica was the holder or successor of an assignment."""
     renew_at: Instant = 0
     """Time at which the next load request is due."""
+    lacks_program: bool = False
+    """Whether the next load request must carry the program of a server."""
 
 
 @dataclass(slots=True)
@@ -147,7 +150,7 @@ class ModelController:
         self._model = None if self._spec == deployment.spec else deployment.spec.id
         """The id of the model, if it is not that of this version."""
         constraints = deployment.constraints or ModelConstraints()
-        self._rules = coverage_reader.rules(constraints, deployment.places)
+        self._rules = coverage_reader.rules(deployment)
         is_free = constraints.accelerator == ANY_ACCELERATOR
         self._accelerator = None if is_free else constraints.accelerator
         self._gpus = constraints.gpus or None, constraints.gpu_memory_mb or None
@@ -177,7 +180,7 @@ class ModelController:
     def is_ready(self) -> bool:
         """Whether every stage of the model has at least one ready replica."""
         stages = {stage for node, stage in self.replicas if self.is_loaded(node, stage)}
-        return len(stages) == len(self._spec.parts)
+        return len(stages) == self._spec.stage_count
 
     @property
     def is_complete(self) -> bool:
@@ -211,7 +214,7 @@ class ModelController:
         The assignments are taken over too, unless this controller has made its own already.
         """
         for node, stage in placement.ready:
-            if stage < len(self._spec.parts):
+            if stage < self._spec.stage_count:
                 ready = Replica(ReplicaState(self._spec.id, stage, "ready"), now)
                 self.replicas.setdefault((node, stage), ready)
         if self._assigners:
@@ -235,11 +238,14 @@ class ModelController:
         if replica is None:
             return
         replica.last = state
+        replica.lacks_program = bool(state.code)
         self._liveness.on_heard((node, state.stage))
         if state.state == "failed":
             self.failure = node, state
             self._excluded.add(node, now + self._pace.stretch(EXCLUSION_NS))
             replica.renew_at = now + self._pace.stretch(LOAD_RETRY_NS)
+        elif state.code == NOT_LOADED:
+            replica.renew_at = now
         elif state.state == "ready":
             if self.failure is not None and self.failure[1].stage == state.stage:
                 self.failure = None
@@ -492,12 +498,15 @@ class ModelController:
                 replica.renew_at = now + self._pace.stretch(RENEW_NS)
                 if self._liveness.on_heartbeat_due((node, stage), self._grace(node, stage, now)):
                     self._excluded.add(node, now + self._pace.stretch(EXCLUSION_NS))
-                load = Load(
-                    self._spec, stage, self.term, self._accelerator, self._model, *self._gpus
-                )
-                outgoing.append((node, load))
+                outgoing.append((node, self._load_request(stage, replica)))
+                replica.lacks_program = False
         self._liveness.retain(self.replicas)
         return outgoing
+
+    def _load_request(self, stage: int, replica: Replica) -> Load:
+        load = Load(self._spec, stage, self.term, self._accelerator, self._model, *self._gpus)
+        server = self.deployment.server
+        return replace(load, server=server) if server and replica.lacks_program else load
 
     def _grace(self, node: NodeId, stage: int, now: Instant) -> int:
         """Return the number of further unanswered load requests that a late pass excuses."""
@@ -541,7 +550,10 @@ class ModelController:
         message = self.diagnosis()[:TEXT_MAX]
         shown = tuple(sorted(ready[:ASSIGNMENTS_MAX]))
         spec = self._spec
-        return Directory(spec.name, spec, tuple(assignments), shown, message, model=self._model)
+        repeat = server.settings.repeat if (server := self.deployment.server) else None
+        return Directory(
+            spec.name, spec, tuple(assignments), shown, message, model=self._model, repeat=repeat
+        )
 
     def _as_loaded(self, assignment: ReplicaAssignment) -> ReplicaAssignment:
         """Return an assignment as clients see it, without nodes that have not loaded the

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import TypeAlias
 
+from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.host_rules import HostRules, ModelConstraints
 from meshd.apps.serving.logic.proximity import Proximity
 from meshd.cluster.cluster import Cluster
@@ -23,12 +24,16 @@ from meshd.scheduler.placement.succession import (
     PlacePasses,
     longest_stay,
 )
+from protocols.servers import ServerSpec
 from protocols.types import Duration, Instant, NodeId
 
 NEAREST_MAX = 64
 """Number of nearest nodes considered for a place, in addition to the satellites that pass
 over it.
 """
+
+_KINDS = ("onnx", "command")
+"""The kinds of program that replicas are. `HostRules` checks for the one that a model needs."""
 
 IsAllowed: TypeAlias = Callable[[NodeId], bool]
 """Predicate that tells whether a node may be considered for a replica."""
@@ -96,9 +101,15 @@ class CoverageReader:
         """Whether every live satellite counts as reachable, as it does in a lattice."""
         return self._cluster.geometry.is_lattice
 
-    def rules(self, constraints: ModelConstraints, places: Sequence[Place]) -> HostRules:
-        """Return the rules that apply a model's constraints to the nodes that this reader sees."""
-        return HostRules(constraints, places, self._cluster, self._loads)
+    def rules(self, version: Deployment) -> HostRules:
+        """Return the rules that apply a version's constraints to the nodes that are known here."""
+        constraints = version.constraints or ModelConstraints()
+        return self.rules_for(constraints, version.places, version.server or None)
+
+    def rules_for(
+        self, constraints: ModelConstraints, places: Sequence[Place], server: ServerSpec | None
+    ) -> HostRules:
+        return HostRules(constraints, places, self._cluster, self._loads, server)
 
     def hosts(self, named: Sequence[NodeId]) -> list[NodeId]:
         """Return the nodes that can host a replica, among the `named` ones if there are any."""
@@ -179,5 +190,6 @@ class CoverageReader:
         if member is None or self._cluster.obstacle(node, Role.MODEL_REPLICA):
             return False
         idle = member.presence.idle
-        offers = idle is not None and offers_kind(idle, "onnx", is_own=node == self._me)
+        is_own = node == self._me
+        offers = idle is not None and any(offers_kind(idle, each, is_own=is_own) for each in _KINDS)
         return offers and self._cluster.directory.takes_streams(node)

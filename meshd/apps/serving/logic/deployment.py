@@ -7,8 +7,9 @@ from meshd.apps.serving.logic.host_rules import ModelConstraints
 from meshd.scheduler.placement.succession import Place
 from protocols.bounds import Code, Count, Nanoseconds, Text
 from protocols.serve import ModelSpec
+from protocols.servers import ServerSpec
 from protocols.stream import Number
-from protocols.types import Instant, NodeId
+from protocols.types import Cid, Instant, NodeId
 
 
 class ModelVersion(msgspec.Struct, frozen=True):
@@ -54,6 +55,13 @@ class Deployment(msgspec.Struct, frozen=True):
     """The version last ordered, if it has not replaced this one."""
     failure: tuple[Code, Text] | msgspec.UnsetType = msgspec.UNSET
     """The code and message with which `update` failed to load, if it was rolled back."""
+    server: ServerSpec | msgspec.UnsetType = msgspec.UNSET
+    """The program of a model of the kind "server", with the values of its secrets."""
+
+    @property
+    def blobs(self) -> list[Cid]:
+        """The CIDs of the files of this version."""
+        return self.server.job.cids if self.server else self.spec.blobs
 
     @property
     def identity(self) -> ModelVersion:
@@ -83,10 +91,10 @@ class Deployment(msgspec.Struct, frozen=True):
         return self.ordered if self.is_updating else self
 
     @property
-    def has_gpu_keys(self) -> bool:
-        """Whether a node without the feature `V12` would ignore a key of one of the versions."""
+    def needs_v12(self) -> bool:
+        """Whether a node without the feature `V12` would misread one of the versions."""
         versions = self.constraints, self.ordered.constraints
-        return any(each and each.has_gpu_keys for each in versions)
+        return bool(self.server) or any(each and each.has_gpu_keys for each in versions)
 
     @property
     def precedence(self) -> tuple[Instant, bool, bool, Instant]:

@@ -4,16 +4,19 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 
 import msgspec
+from msgspec.structs import replace
 
 from meshd.apps.serving.logic.replica_gpus import demand_of
 from meshd.cluster.cluster import Cluster
 from meshd.scheduler.placement.constraints import PlacementConstraints, advertised_by
+from meshd.scheduler.placement.eligibility import offers_kind
 from meshd.scheduler.placement.gpu_needs import gpu_refusal
 from meshd.scheduler.placement.node_loads import LoadTable
 from meshd.scheduler.placement.succession import Place
 from protocols.features import V12, accelerators_in
 from protocols.gpus import GPU_ACCELERATORS, GpuDemand, GpuMemory, PositiveGpuCount
 from protocols.jobspec import ANY_ACCELERATOR, Accelerator, JobSpec, PlacementSpec, ShardSpec
+from protocols.servers import ServerSpec
 from protocols.types import Duration, Instant, NodeId
 
 REFUSALS_SHOWN_MAX = 3
@@ -48,6 +51,9 @@ class HostRules:
     """Applies one model's constraints to the nodes of the mesh, as this node knows them.
 
     The rules read the router's state directly, so call them only between the node's events.
+
+    Args:
+        server: The model's program if it is a user's own server, which a node must be able to run.
     """
 
     def __init__(
@@ -56,16 +62,18 @@ class HostRules:
         places: Sequence[Place],
         cluster: Cluster,
         loads: LoadTable,
+        server: ServerSpec | None = None,
     ) -> None:
         self._constraints = constraints
+        self._is_server = server is not None
         self._cluster = cluster
         self._loads = loads
         self._checks = PlacementConstraints(cluster, counts_withdrawn=True)
         is_free = constraints.accelerator == ANY_ACCELERATOR
         accelerator = msgspec.UNSET if is_free else constraints.accelerator
-        job = JobSpec(
-            "", "onnx", (ShardSpec(),), placement=constraints.placement, accelerator=accelerator
-        )
+        job = server.job if server else JobSpec("", "onnx", (ShardSpec(),))
+        job = replace(job, placement=constraints.placement, accelerator=accelerator)
+        self._kind = job.kind
         self._fixed_check = self._checks.permanent_check(job)
         confined = places if constraints.only_in_region else ()
         self._regions = [PlacementSpec(region=place.region) for place in confined]
@@ -81,13 +89,19 @@ class HostRules:
             return ""
         has_runtime = not set(GPU_ACCELERATORS).isdisjoint(accelerators_in(features))
         lack = gpu_refusal(demand, features, counts_withdrawn=counts_withdrawn)
-        return lack or ("" if has_runtime else "its onnxruntime has no CUDA")
+        return lack or ("" if has_runtime or self._is_server else "its onnxruntime has no CUDA")
 
     def _copy_refusal(self, node: NodeId) -> str:
         """Return why a node may not keep a copy of the model, or "" if it may."""
         directory = self._cluster.directory
-        if self._constraints.has_gpu_keys and V12 not in advertised_by(self._cluster, node):
-            return "its release of meshd lends no GPUs to models, so it must be upgraded"
+        needs_v12 = self._is_server or self._constraints.has_gpu_keys
+        if needs_v12 and V12 not in advertised_by(self._cluster, node):
+            lack = "runs no servers" if self._is_server else "lends no GPUs to models"
+            return f"its release of meshd {lack}, so it must be upgraded"
+        member = directory.members.get(node)
+        idle = member.presence.idle if member else None
+        if idle and idle.slots and idle.kinds and not offers_kind(idle, self._kind):
+            return "it lacks --allow-command" if self._is_server else "it does not run models"
         if not directory.knows(node) and self._constraints.accelerator != ANY_ACCELERATOR:
             return self._fixed_check(node) or "its accelerators are not known here"
         return self._fixed_check(node)

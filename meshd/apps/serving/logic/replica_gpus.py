@@ -16,6 +16,7 @@ def sharing_key(load: Load, demand: GpuDemand) -> tuple[int, GpuDemand]:
     """Return a key that is equal for the replicas on a node that use one claim together.
 
     The versions of a model share its whole GPUs, so that an update needs no second one. Each
-    version reserves its own part of a GPU.
+    version reserves its own part of a GPU. A server shares nothing, because it may take all memory.
     """
-    return load.spec.id if demand.memory_mb else load.model_id, demand
+    is_own = demand.memory_mb or load.spec.kind == "server"
+    return load.spec.id if is_own else load.model_id, demand

@@ -21,8 +21,9 @@ from meshd.apps.serving.logic.replica_gpus import GPUS_TAKEN
 from meshd.base.waits import Pace
 from meshd.core.gpus import GPU_MEMORY_LIMIT
 from meshd.scheduler.placement.succession import Place
+from meshd.scheduler.residents import changes as programs
 from protocols.cid import cid_of
-from protocols.serve import Locate, ModelSpec, ReplicaState
+from protocols.serve import Locate, ReplicaState
 from protocols.types import Instant, NodeId
 
 CRASHES_MAX = 3
@@ -42,6 +43,9 @@ MODEL_FAULTS = ("bad-model", "memory-limit", GPU_MEMORY_LIMIT)
 
 _NAMED_ONLY = ("model files", "outlines")
 """The settings whose values are hashes, which mean nothing to a reader."""
+
+_OF_PROGRAM = ("model files", "memory", "accelerator", "GPUs", "GPU memory")
+"""The settings that a server has in its program, whose changes are worded as a resident one's."""
 
 
 class VersionHandover:
@@ -180,7 +184,9 @@ def with_update(deployment: Deployment, new: Deployment) -> Deployment:
     A version with the same files and settings as the one that answers takes over its replicas.
     """
     last = deployment.ordered.identity
-    is_loaded = _settings(new, str) == _settings(deployment, str)
+    is_loaded = (
+        _settings(new, str) == _settings(deployment, str) and new.server == deployment.server
+    )
     version = replace(
         new.identity,
         number=last.number + 1,
@@ -202,7 +208,12 @@ def describe_changes(
         names = {"program": version.identity.program, "project": version.identity.project}
         return {key: text for key, text in (names | _settings(version, name_of)).items() if text}
 
-    changes = list(_phrases(words(old) if old else {}, words(new)))
+    changes = []
+    if new.server:
+        changes += programs.describe_changes(
+            old.server.job if old and old.server else None, new.server.job
+        )
+    changes += _phrases(words(old) if old else {}, words(new))
     is_same = old is None or _settings(old, str) == _settings(new, str)
     return changes if changes or is_same else ["nodes changed to others with the same names"]
 
@@ -219,13 +230,16 @@ def _phrases(old: dict[str, str], new: dict[str, str]) -> Iterator[str]:
 
 
 def _settings(version: Deployment, name_of: Callable[[NodeId], str]) -> dict[str, str]:
-    """Return everything that decides how a version is served, in words. An unused one is ""."""
+    """Return all that decides how a version is served, except for a server's program, in words.
+
+    A setting that is not used is "".
+    """
     spec = version.spec
     constraints = version.constraints or ModelConstraints()
     placement = constraints.placement
     areas = [place.region.area for place in version.places if place.region and place.region.area]
-    return {
-        "model files": program_hash(spec),
+    settings = {
+        "model files": program_hash(version),
         "stages": str(len(spec.parts)) if spec.kind == "chat" else "",
         "context": str(spec.context or ""),
         "memory": f"{spec.memory_bytes >> 20} MiB",
@@ -244,6 +258,20 @@ def _settings(version: Deployment, name_of: Callable[[NodeId], str]) -> dict[str
         "sunlit": "yes" * placement.sunlit,
         "only in region": "yes" * constraints.only_in_region,
     }
+    if not version.server:
+        return settings
+    server = version.server.settings
+    return (
+        settings
+        | dict.fromkeys(_OF_PROGRAM, "")
+        | {
+            "HTTP port": str(server.http_port or ""),
+            "health path": server.health,
+            "start timeout": f"{server.start_timeout_s:.15g} s",
+            "concurrency": str(server.concurrency),
+            "repetition of requests": "on" if server.repeat else "off",
+        }
+    )
 
 
 def _place_text(place: Place) -> str:
@@ -256,7 +284,9 @@ def _place_text(place: Place) -> str:
     return text
 
 
-def program_hash(spec: ModelSpec) -> str:
-    """Return the CID of a model's only file, or else that of the list of its files' CIDs."""
-    blobs = spec.blobs
+def program_hash(version: Deployment) -> str:
+    """Return the hash of a server's program, or the CID of a model's only file or of their list."""
+    if version.server:
+        return programs.program_hash(version.server.job)
+    blobs = version.blobs
     return blobs[0] if len(blobs) == 1 else cid_of(" ".join(blobs).encode())

@@ -47,6 +47,9 @@ _FILES = "give it a folder or a device of the node with `meshd up --share PATH` 
 _NETWORK = "give it the node's network with `meshd up --sandbox basic`"
 """The advice for a program that lacks the network."""
 
+_SERVER_NETWORK = "send all that it needs with it, as a server may only listen on its port"
+"""The advice for a served server that lacks the network."""
+
 
 def sandbox_advice(errors: str, confinement: Confinement | None, *, has_gpu: bool = False) -> str:
     """Return the text to append to a program's `errors`, or "" if the sandbox is not suspected."""
@@ -59,7 +62,9 @@ def sandbox_advice(errors: str, confinement: Confinement | None, *, has_gpu: boo
     if is_denied or _lacks_path(errors, confinement):
         remedies.append(_FILES)
     is_offline = _NO_NETWORK.search(errors) or (is_denied and confinement.sockets == "none")
-    if is_offline and confinement.level == "strict":
+    if confinement.is_server:
+        remedies += [_SERVER_NETWORK] if is_offline or is_denied else []
+    elif is_offline and confinement.level == "strict":
         remedies.append(_NETWORK)
     level = f"the node runs commands with --sandbox {confinement.level}"
     return f" ({level}; {', or '.join(remedies)})" if remedies else ""

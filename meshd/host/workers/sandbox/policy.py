@@ -213,6 +213,15 @@ class Sandbox:
             return replace(confinement, level="strict")
         return replace(confinement, own_network=True)
 
+    def for_server(self, confinement: Confinement | None, folder: Path) -> Confinement | None:
+        """Return a command's confinement as that of a served server, which reaches no network.
+
+        An unconfined command stays so if this machine has no namespaces.
+        """
+        if confinement is None and kernel_support().namespace is None:
+            return None
+        return replace(self.without_network(confinement, folder), is_server=True)
+
     def for_runtime(
         self, folder: Path, *, may_write: bool = True, gpus: Sequence[Gpu] = ()
     ) -> Confinement | None:

@@ -20,12 +20,16 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from meshd.host.workers.sandbox.syscalls import AT_FDCWD, call
 
-Sockets: TypeAlias = Literal["none", "drivers", "internet", "private", "all"]
-"""The sockets that a process may create. The last two are for commands with namespaces."""
+Sockets: TypeAlias = Literal["none", "drivers", "listening", "internet", "private", "all"]
+"""The sockets that a process may create. The last two are for commands with namespaces.
+
+With "listening", it may create TCP sockets, but only its supervisor can bind or connect them.
+"""
 
 _FAMILIES: dict[Sockets, tuple[int, ...]] = {
     "none": (),
     "drivers": (1,),  # CUDA does not start without a Unix socket, but need not connect it.
+    "listening": (),
     "internet": (2, 10, 16),
     "private": (1, 2, 10, 16),  # A network namespace does not contain others, such as AF_VSOCK.
 }
@@ -54,7 +58,7 @@ _ARCHITECTURES = {
         numbers={
             **{"socket": 41, "socketpair": 53, "connect": 42, "bind": 49, "ioctl": 16},
             **{"open": 2, "openat": 257, "link": 86, "linkat": 265, "unlink": 87, "unlinkat": 263},
-            "seccomp": 317,
+            **{"seccomp": 317, "listen": 50, "sendto": 44, "sendmsg": 46, "sendmmsg": 307},
         },
         metadata={
             **{"chmod": 90, "fchmod": 91, "fchmodat": 268, "fchmodat2": 452},
@@ -72,6 +76,7 @@ _ARCHITECTURES = {
         numbers={
             **{"socket": 198, "socketpair": 199, "connect": 203, "bind": 200, "ioctl": 29},
             **{"openat": 56, "linkat": 37, "unlinkat": 35, "seccomp": 277},
+            **{"listen": 201, "sendto": 206, "sendmsg": 211, "sendmmsg": 269},
         },
         metadata={
             **{"fchmod": 52, "fchmodat": 53, "fchmodat2": 452},
@@ -105,6 +110,9 @@ _ATTRIBUTE_REQUESTS = (
     *(0x4008941A, 0x40047211),  # BTRFS_IOC_SUBVOL_SETFLAGS, FAT_IOCTL_SET_ATTRIBUTES
 )
 """The `ioctl` requests that change a file's attributes through a descriptor that only reads."""
+
+_FAST_OPEN = 0x20000000
+"""The flag MSG_FASTOPEN, with which a message opens a TCP connection."""
 
 _NEW_LISTENER = 1 << 3
 """The flag with which `seccomp` returns the descriptor that receives suspended calls."""
@@ -218,7 +226,8 @@ def call_filter(sockets: Sockets, *, has_mounts: bool, is_supervised: bool = Fal
     steps += _if_among([*calls.keyrings, *(() if is_isolated else calls.shared)], refuse)
     if is_supervised:
         steps += _suspensions(calls)
-    elif sockets in ("none", "drivers"):
+        steps += _listening_only(numbers) if sockets == "listening" else []
+    elif sockets in ("none", "drivers", "listening"):
         steps += _if_among([numbers["connect"]], refuse)
     if not has_mounts:
         forbid = _step(_RETURN, _FAIL | errno.EPERM)
@@ -228,6 +237,10 @@ def call_filter(sockets: Sockets, *, has_mounts: bool, is_supervised: bool = Fal
     if sockets != "all":
         families = _if_among(_FAMILIES[sockets], allow)
         families += _if_among([socket.AF_UNIX] * is_supervised, _step(_RETURN, _SUSPEND))
+        if sockets == "listening" and is_supervised:
+            streams = [_argument(1), _step(_AND, 0b1111), _step(_IF_EQUAL, 1, 1, 0), refuse]
+            tcp = [_argument(2), *_if_among([0, socket.IPPROTO_TCP], allow), refuse]
+            families += _if_among([2, 10], *streams, *tcp)
         steps += _if_among([numbers["socket"]], _argument(0), *families, refuse)
     if not is_isolated:
         # Only AF_UNIX with SOCK_STREAM (1) or SOCK_SEQPACKET (5): a datagram can go to any address.
@@ -258,6 +271,20 @@ def _suspensions(calls: _Architecture) -> list[bytes]:
     # A process that has outlived its supervisor must not answer its own calls.
     own_listener = [_step(_IF_ANY_BIT, _NEW_LISTENER, 0, 1), _step(_RETURN, _FAIL | errno.EBUSY)]
     return steps + _if_among(named("seccomp"), _argument(1), *own_listener, allow)
+
+
+def _listening_only(numbers: dict[str, int]) -> list[bytes]:
+    """Return the steps that close the ways to a port which need neither `bind` nor `connect`.
+
+    `listen` would bind a socket to any free port. It succeeds without effect, because the sockets
+    of the supervisor listen already. A message with MSG_FASTOPEN would connect its socket.
+    """
+    steps = _if_among([numbers["listen"]], _step(_RETURN, _FAIL))
+    unsupported = _step(_RETURN, _FAIL | errno.EOPNOTSUPP)
+    unless_fast = _step(_IF_ANY_BIT, _FAST_OPEN, 0, 1), unsupported, _step(_RETURN, _ALLOW)
+    for name, flags in (("sendto", 3), ("sendmsg", 2), ("sendmmsg", 3)):
+        steps += _if_among([numbers[name]], _argument(flags), *unless_fast)
+    return steps
 
 
 def _if_among(constants: Iterable[int], *body: bytes) -> list[bytes]:

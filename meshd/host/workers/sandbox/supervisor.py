@@ -18,6 +18,7 @@ from meshd.host.workers.sandbox import seccomp, unix_sockets
 from meshd.host.workers.sandbox.confinement import OWN_FILES, Confinement
 from meshd.host.workers.sandbox.metadata import CHANGES, change_metadata
 from meshd.host.workers.sandbox.notifications import Notification
+from meshd.host.workers.sandbox.server_network import ServerNetwork
 from meshd.host.workers.sandbox.shared_memory import SharedMemory
 from meshd.host.workers.sandbox.syscalls import drop_privileges
 
@@ -34,7 +35,7 @@ _THREAD = ThreadPoolExecutor(1, "supervisor")
 class CallSupervisor:
     """Answers the suspended calls of one run. Create it before the command starts."""
 
-    def __init__(self, confinement: Confinement) -> None:
+    def __init__(self, confinement: Confinement, server: ServerNetwork | None = None) -> None:
         # The command's first process sends the listener of its filter on `channel`.
         self._inbox, self.channel = socket.socketpair()
         self._listeners: list[int] = []
@@ -52,6 +53,8 @@ class CallSupervisor:
             "bind": partial(unix_sockets.bind, confinement=confinement),
             "connect": partial(unix_sockets.connect, confinement=confinement),
         }
+        if server is not None:
+            self._handlers |= {"bind": server.bind, "connect": server.connect}
 
     def receive_listeners(self) -> list[int]:
         """Return the listener of the command that has just started, in a list, or an empty list.

@@ -38,7 +38,7 @@ def create(asked: Notification, confinement: Confinement) -> int:
         raise refusal(errno.EACCES)
     placeholder, peer = socket.socketpair(socket.AF_UNIX, plain)
     with placeholder, peer:
-        return _give(asked, placeholder, kind)
+        return give(asked, placeholder, kind)
 
 
 def bind(asked: Notification, confinement: Confinement) -> int | None:
@@ -48,7 +48,7 @@ def bind(asked: Notification, confinement: Confinement) -> int | None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as server:
             server.bind(address[2:])
             server.listen()
-            _give(asked, server, asked.flags_of(asked.integer(0)), asked.integer(0))
+            give(asked, server, asked.flags_of(asked.integer(0)), asked.integer(0))
         return 0
     if (path := _path(address)) is None:
         return None
@@ -59,7 +59,7 @@ def bind(asked: Notification, confinement: Confinement) -> int | None:
     with socket.socket(socket.AF_UNIX) as server, ThreadPoolExecutor(1) as thread:
         thread.submit(_bind_within, confinement.own_folders, server, path).result()
         server.listen()
-        _give(asked, server, flags, asked.integer(0))
+        give(asked, server, flags, asked.integer(0))
     return 0
 
 
@@ -75,7 +75,7 @@ def connect(asked: Notification, confinement: Confinement) -> int | None:
         if error := client.connect_ex(path_of(server)):
             must_wait = error == errno.EAGAIN and not flags & os.O_NONBLOCK
             raise BacklogFull if must_wait else refusal(error)
-        _give(asked, client, flags, asked.integer(0))
+        give(asked, client, flags, asked.integer(0))
     return 0
 
 
@@ -105,6 +105,7 @@ def _bind_within(folders: tuple[bytes, ...], server: socket.socket, path: bytes)
     server.bind(path)
 
 
-def _give(asked: Notification, given: socket.socket, flags: int, number: int | None = None) -> int:
+def give(asked: Notification, given: socket.socket, flags: int, number: int | None = None) -> int:
+    """Give the caller a socket with the flags of its own, in place of `number` if there is one."""
     given.setblocking(not flags & os.O_NONBLOCK)
     return asked.give(given.fileno(), flags, number)
