@@ -1,6 +1,7 @@
 """Model stages match a NumPy reference, and a standby continues with bit-identical results."""
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -29,6 +30,7 @@ from meshd.base.distribution import install_command
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
 from meshd.host.workers.child import limits
 from meshd.host.workers.child.onnx import load_session
+from meshd.host.workers.child.process_tree import resident_bytes
 from protocols.errors import MeshError
 from protocols.serve import Sampling
 
@@ -92,6 +94,19 @@ def test_a_standby_continues_with_bit_identical_results(bits: int, tmp_path: Pat
     for wrong in (lambda: step(standby, 60, 70), lambda: step(standby, 32, 33, b"odd")):
         with pytest.raises(MeshError):
             wrong()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits a worker's allocations")
+def test_a_cache_takes_memory_for_its_tokens_but_counts_whole_in_the_limit(tmp_path: Path) -> None:
+    stage = stage_of(write_decoder(tmp_path / "m"), range(LAYERS), 32)
+    rows = step(stage, 0, 4).rows
+    stage._context = 1 << 17  # Each cache has 12 heads of 8 MiB.
+    before = resident_bytes(os.getpid())
+    for session in range(2, 10):
+        stage.write_rows(WriteRows(session, 0, rows))
+    assert resident_bytes(os.getpid()) - before < 16 << 20
+    with pytest.raises(MemoryError), limits.memory(64 << 20):
+        stage.write_rows(WriteRows(10, 0, rows))
 
 
 @pytest.mark.long

@@ -5,8 +5,11 @@ buffer that onnxruntime updates in place. Its rows, one per token, can be copied
 into the cache of a standby replica.
 """
 
+import math
+import mmap
 import time
 import zlib
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
@@ -130,11 +133,21 @@ class DecoderStage:
         """Return a session's KV cache and onnxruntime's views of it, allocating it on first use.
 
         The shape is (2 * layers, 1, heads, context, head size). Pages take no physical memory until
-        they are written.
+        they are written. NumPy's own allocation would ask for huge pages, and the first token would
+        then touch them all.
+
+        Raises:
+            MemoryError: If the cache exceeds the worker's memory limit.
         """
         if session not in self._caches:
             shape = len(self._cache_names), 1, self._heads, self._context, self._head_size
-            cache = np.zeros(shape, np.float32)
+            try:
+                pages = mmap.mmap(-1, 4 * math.prod(shape), mmap.MAP_PRIVATE)
+            except OSError:
+                raise MemoryError from None
+            with suppress(AttributeError, OSError):  # The system has no transparent huge pages.
+                pages.madvise(mmap.MADV_NOHUGEPAGE)
+            cache: Array = np.ndarray(shape, np.float32, pages)
             views = [onnxruntime.OrtValue.ortvalue_from_numpy(part) for part in cache]
             self._caches[session] = cache, views
         return self._caches[session]
