@@ -87,7 +87,7 @@ FinishReason: TypeAlias = Literal["stop", "length", "tool_calls"]
 """Why a response has ended, in the words of OpenAI's API."""
 
 EmitText = Callable[[str | CallPiece], Awaitable[None]]
-"""Callback that receives each new piece of a response, and "" after each second without text."""
+"""Callback that receives each new piece of a response."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,7 +222,7 @@ class ChatModel:
         """The number of requests that have arrived and not yet ended."""
 
     @asynccontextmanager
-    async def turn(self, client: ModelClient, emit: EmitText) -> AsyncIterator[None]:
+    async def turn(self, client: ModelClient) -> AsyncIterator[None]:
         """Wait in the queue, and count as running for the duration of the block.
 
         Raises:
@@ -235,7 +235,6 @@ class ChatModel:
             while ticket not in self.queue.running:
                 if real_now() - began > QUEUE_S * SECOND:
                     raise client.timeout_error(QUEUE_S)
-                await emit("")
                 with trio.move_on_after(1):
                     await ticket.wait()
             self.statistics.queue_time.add(real_now() - began)
@@ -306,7 +305,7 @@ class Chats:
 
         async def note_and_emit(piece: str | CallPiece) -> None:
             nonlocal has_begun
-            has_begun = has_begun or bool(piece)
+            has_begun = True
             await emit(piece)
 
         while True:
@@ -327,7 +326,7 @@ class Chats:
         prompt = await answer.prepare()
         context = client.spec.context
         tokens_max = min(context - len(prompt), question.tokens_max or context)
-        async with model.turn(client, emit):
+        async with model.turn(client):
             with client.session(answer) as number:
                 return await answer.run(number, prompt, tokens_max)
 
@@ -486,7 +485,6 @@ class _Answer:
         began = real_now()
         timeouts = 0
         busy_until = math.inf
-        quiet_since = began
         while real_now() - began < TOKEN_S * SECOND:
             while self._replies:
                 match self._replies.pop(0):
@@ -504,9 +502,6 @@ class _Answer:
             if self._must_retry or real_now() - began > STEP_BACKOFF.delay_ns(timeouts):
                 timeouts += 0 if self._must_retry else 1
                 await self._send(generation.retry)
-            elif real_now() - quiet_since >= SECOND:
-                quiet_since = real_now()
-                await self._emit("")
             else:
                 await self._changed.park()
         raise self._client.timeout_error(TOKEN_S)
@@ -519,7 +514,6 @@ class _Answer:
         client = self._client
         generation = self._generation
         began = trio.current_time()
-        quiet_since = began
         while True:
             if client.spec.id != self._model:
                 raise MeshError("not-running", f"{client.name} was redeployed during the answer")
@@ -530,9 +524,6 @@ class _Answer:
                 break
             if trio.current_time() > began + WAIT_S:
                 raise client.timeout_error(WAIT_S)
-            if trio.current_time() >= quiet_since + 1:
-                quiet_since = trio.current_time()
-                await self._emit("")
             await self._changed.park()
         generation.follow(route, [key for key in client.directory.ready if key[0] not in excluded])
         generation.silent = tuple(sorted(client.liveness.silent))[:MODEL_STAGES_MAX]

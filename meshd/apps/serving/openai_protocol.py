@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import secrets
 from typing import TYPE_CHECKING, Any
@@ -43,6 +44,11 @@ _CODES = {"unknown-model": "model_not_found", "context-full": "context_length_ex
 
 _SSE = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-cache")]
 """The headers of a streamed response."""
+
+HEADERS_S = 10
+"""Time after which a stream begins even without text, because clients wait for headers only for a
+limited time.
+"""
 
 
 def openai_error(error: MeshError) -> tuple[int, dict[str, Any]]:
@@ -97,9 +103,10 @@ class _Choice:
 class CompletionResponse(Response):
     """An ASGI response that generates and sends the choices of one completion or chat completion.
 
-    The HTTP headers are withheld until the first text is ready, so that an early error gets its
-    proper status code. Generation is cancelled if the client disconnects. It never waits for the
-    client to read, because a stalled client would hold up the model's queue.
+    The headers of a stream are withheld until the first text is ready or `HEADERS_S` has passed, so
+    that an early error gets its proper status code. Generation is cancelled if the client
+    disconnects. It never waits for the client to read, because a stalled client would hold up the
+    model's queue.
 
     Args:
         chats: Generates the choices.
@@ -118,7 +125,7 @@ class CompletionResponse(Response):
         self._has_begun = False
         self._whole_response: Response | None = None
         self._events, self._unsent = trio.open_memory_channel[bytes](math.inf)
-        """The server-sent events to write. The context length bounds their number."""
+        """The server-sent events to write. The context length and timeouts bound their number."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def generate() -> None:
@@ -147,9 +154,13 @@ class CompletionResponse(Response):
             request = self._request = parse_request(self._request_body, kind)
             self._head["model"] = request.model
             choices = [_Choice(*numbered) for numbered in enumerate(request.questions())]
-            async with task_group() as tasks:
-                for choice in choices:
-                    tasks.start_soon(self._generate, choice)
+            async with task_group() as background:
+                if request.stream:
+                    background.start_soon(self._keep_alive)
+                async with task_group() as tasks:
+                    for choice in choices:
+                        tasks.start_soon(self._generate, choice)
+                background.cancel_scope.cancel()
         except MeshError as error:
             if not self._has_begun:
                 return error_response(error)
@@ -167,13 +178,18 @@ class CompletionResponse(Response):
         self._events.send_nowait(b"data: [DONE]\n\n")
         return None
 
+    async def _keep_alive(self) -> None:
+        """Write an SSE comment every second once the stream has begun, against read timeouts."""
+        for waited_s in itertools.count(1):
+            await trio.sleep(1)
+            if self._has_begun or waited_s >= HEADERS_S:
+                self._has_begun = True
+                self._events.send_nowait(b": waiting\n\n")
+
     async def _generate(self, choice: _Choice) -> None:
         async def emit(piece: str | CallPiece) -> None:
-            if piece:
-                self._begin(choice)
-                self._delta(choice, choice.add(piece))
-            elif self._has_begun:  # An SSE comment prevents a client read timeout.
-                self._events.send_nowait(b": waiting\n\n")
+            self._begin(choice)
+            self._delta(choice, choice.add(piece))
 
         completion = await self._chats.answer(choice.question, emit)
         self._begin(choice)

@@ -79,6 +79,8 @@ def check_choices(client: openai.OpenAI) -> None:
         with pytest.raises(openai.BadRequestError):
             complete(**wrong)
     url = str(client.base_url)
+    with pytest.raises(openai.NotFoundError, match="use chat completions"):
+        client.responses.create(model="tiny", input="Hello")
     assert status_of(url, "/v1/responses") == (404, "unknown-path")
     assert status_of(url, "/v1/completions") == (405, "bad-method")
 
