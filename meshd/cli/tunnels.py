@@ -283,6 +283,9 @@ def expose(
         )
     else:
         rows = client.get("/v1/tunnels/exposed")
+    for row in rows:
+        if "warning" in row:
+            print_warning(f"{row['target']}: {row['warning']}")
     columns: Columns = {
         "TARGET": "target",
         "TO": lambda row: ", ".join(row["nodes"]) or "every node of the mesh",

@@ -640,7 +640,8 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "target-unreachable": (
             "The other node cannot connect to the target.",
-            "Start the target server.",
+            "Start the target server. If it is a job or a resident program, see "
+            "[Servers in the sandbox](../guide/tunnels.md#servers-in-the-sandbox).",
         ),
         "node-too-old": (
             "The other node runs a release that is too old for this request.",

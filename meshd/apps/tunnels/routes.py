@@ -86,9 +86,17 @@ class TunnelsApi(Application):
         """List the targets that other nodes may reach through this daemon, with the
         allowed nodes.
         """
+        from meshd.apps.tunnels.hidden_servers import hidden_server_warning
+
         name_of = self._context.names.name_of
-        exposures = self._exit.exposures
-        return [ExposedTarget(str(each), list(map(name_of, each.nodes))) for each in exposures]
+        return [
+            ExposedTarget(
+                str(each),
+                list(map(name_of, each.nodes)),
+                hidden_server_warning(self._context, each),
+            )
+            for each in self._exit.exposures
+        ]
 
     def expose(self, request: ExposeRequest) -> list[ExposedTarget]:
         """Expose targets to other nodes, or withdraw them, and return the new list of targets.

@@ -19,13 +19,15 @@ class ExposeRequest(Request, frozen=True):
     """Whether to stop exposing the targets, to `nodes` if any are given and otherwise to all."""
 
 
-class ExposedTarget(msgspec.Struct):
+class ExposedTarget(msgspec.Struct, omit_defaults=True):
     """A target that other nodes may reach through tunnels that end at this node."""
 
     target: str
     """The host and port or port range, as `[HOST:]PORT[-PORT][/udp]`."""
     nodes: list[str]
     """Names of the nodes that may connect to the target; all nodes if empty."""
+    warning: str = ""
+    """Present if the sandbox may keep the target's server out of reach; says what to do."""
 
 
 class ForwardRequest(Request, frozen=True):

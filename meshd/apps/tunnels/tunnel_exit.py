@@ -8,6 +8,7 @@ from typing import Any
 import trio
 
 from meshd.apps.tunnels.exposure import LOCALHOST, Exposure, as_exposed, exposures_for
+from meshd.apps.tunnels.hidden_servers import hidden_server_warning
 from meshd.apps.tunnels.splice import CONNECTED, splice
 from meshd.core import Note
 from meshd.daemon.applications.streams import MeshStream
@@ -67,6 +68,12 @@ class TunnelExit:
         except (OSError, ValueError, TypeError, trio.TooSlowError) as error:
             reason = getattr(error, "strerror", None) or str(error) or "no answer"
             message = f"{self._name} cannot reach {target.host}:{target.port}: {reason}"
+            if isinstance(error, ConnectionRefusedError):
+                refused = Exposure(target.host.lower(), target.port, target.port, "tcp")
+                warning = await trio.to_thread.run_sync(
+                    hidden_server_warning, self._context, refused
+                )
+                message += f" ({warning})" if warning else ""
             raise MeshError("target-unreachable", message) from None
         with connected:
             stream.write(CONNECTED)
