@@ -620,6 +620,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The request queue of a replica, or a daemon's queue for a language model, is full.",
             "Retry later, or raise `--replicas-max`.",
         ),
+        "replica-lost": (
+            "A served server or its node failed during a request that could not be repeated.",
+            "Send the request again if it may run twice, and read `meshd model logs`.",
+        ),
         "gpus-taken": (
             "Other models or resident programs hold the GPUs that a replica needs on a node.",
             "Another node is tried. To share a GPU, give each model and program `--gpu-memory`.",

@@ -456,6 +456,21 @@ MODELS = (
         "",
         "replicas-full",
     ),
+    Limit(
+        "time for which a request waits for a server",
+        "meshd.apps.serving.servers:WAIT_S",
+        "s",
+        "time-out",
+    ),
+    Limit(
+        "runs of one request to a server", "meshd.apps.serving.servers:RUNS_MAX", "", "replica-lost"
+    ),
+    Limit(
+        "time for which an unloaded server finishes its requests",
+        "meshd.apps.serving.servers:DRAIN_S",
+        "s",
+    ),
+    Limit("replicas of a server whose logs are kept", "meshd.apps.serving.logic:LOGS_MAX"),
     Limit("requests queued at one replica", "meshd.apps.serving:QUEUED_MAX", "", "replica-busy"),
     Limit(
         "chat responses that one stage generates concurrently",

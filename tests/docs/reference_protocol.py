@@ -48,6 +48,7 @@ SECTIONS = {
     "succession": "Succession of keys",
     "stream": "Streams",
     "serve": "Served models",
+    "servers": "Served servers",
     "zones": "Zones",
     "children": "Child jobs",
     "files": "Published files",
