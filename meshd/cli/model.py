@@ -1,5 +1,6 @@
 """The `meshd model` commands, which list, inspect and stop served models."""
 
+from collections.abc import Iterator
 from typing import Annotated, Any
 
 from meshd.base.options import Argument, Option
@@ -15,6 +16,8 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client, served_path
 from meshd.client.options.completion import complete_model
+from meshd.client.options.resident import OnlyNode
+from meshd.client.residents import matches_node
 from meshd.host.adapters.terminal import print_json, print_line, print_status, print_warning
 
 HANDOVERS_SHOWN = 10
@@ -149,6 +152,28 @@ def rollback_text(model: dict[str, Any]) -> str:
     failed = f"version {model['version']} ({model['program'] or model['program_hash']})"
     goes_on = f"version {model['previous']['version']} goes on"
     return f"{failed} was rolled back, and {goes_on}: {model['update_message']}"
+
+
+def logs(name: Name, node: OnlyNode = None, home: Home = None, json: Json = False) -> None:
+    """Print the end of a server's log on each node, also of versions that have failed.
+
+    Example: meshd model logs chat --on s-1-1
+    """
+    rows = Client(home).get(f"{served_path(name)}/logs")
+    rows = [row for row in rows if node is None or matches_node(row, [node])]
+    if json:
+        return print_json(rows)
+    if not rows:
+        return print_status(f"{name} has written nothing{f' on {node}' if node else ''}")
+    print_line(*log_lines(rows))
+
+
+def log_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
+    """Yield the lines of `ServerLog` records. Each begins with its node, so it can be filtered."""
+    for row in rows:
+        name = row["node_name"]
+        yield f"{name}: version {row['version']}, reported at {row['time']}"
+        yield from (f"{name} | {line}" for line in row["text"].splitlines())
 
 
 def endpoint(

@@ -6,6 +6,7 @@ import os
 import shlex
 import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -13,7 +14,7 @@ import click
 
 from meshd.base.options import Argument, Option
 from meshd.cli.job_options import with_option_groups
-from meshd.cli.model import rollback_text
+from meshd.cli.model import log_lines, rollback_text
 from meshd.cli.output import Home, Json, format_bytes, print_fields
 from meshd.cli.project_tables import ProjectFolder, describe
 from meshd.cli.transfer_progress import TransferProgress
@@ -23,7 +24,7 @@ from meshd.client.options.completion import complete_model
 from meshd.client.options.model import ModelOptions
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.file import has_table, lacking_table
-from meshd.client.project.model_item import packaged
+from meshd.client.project.model_item import is_server, packaged
 from meshd.host.adapters.terminal import (
     ProgressLine,
     print_json,
@@ -42,24 +43,20 @@ POLL_S = 0.2
 UNPLACED_S = 10.0
 """Seconds after which a command stops waiting if no node is loading the model."""
 
-Model = Annotated[
-    str,
+Words = Annotated[
+    list[str] | None,
     Argument(
-        metavar="MODEL",
-        help="Model to serve: an .onnx file, or a language or embedding model as a folder or a "
-        "Hugging Face name (OWNER/MODEL).",
+        metavar="[MODEL | -- COMMAND...]",
+        help="An .onnx file, or a language or embedding model as a folder or a Hugging Face name "
+        "(OWNER/MODEL). After a double dash, the command of your own HTTP server.",
     ),
-]
-NewModel = Annotated[
-    str | None,
-    Argument(metavar="[MODEL]", help="New model, as for `serve`. Default: that of its table."),
 ]
 Name = Annotated[
     str,
     Option(
         "--name",
         help="Name by which clients request the model. Default: the name of its folder, or of its "
-        "file without .onnx.",
+        "file without .onnx. A server has no default.",
     ),
 ]
 Wait = Annotated[
@@ -85,31 +82,42 @@ def _default_name(model: str) -> str:
 @with_option_groups
 def serve(
     context: click.Context,
-    model: Model,
     options: ModelOptions,
+    words: Words = None,
     name: Name = "",
     project: ProjectFolder = None,
     wait: Wait = True,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Serve a model from the satellites over a place.
+    """Serve a model, or your own HTTP server, from the satellites over a place.
 
     The model is loaded on the next satellite before the current one moves out of range, and stays
     served until `meshd model stop NAME`. Send requests with `meshd model infer`. Language models
     and embedding models also have an OpenAI-compatible API at the base_url that is printed.
 
+    A command after a double dash, or an --image, is a server, such as llama-server, vLLM or a
+    FastAPI app. It gets requests once it is healthy. Its nodes need --allow-command.
+
     MODEL may also be the NAME of a table tool.meshd.model.NAME in pyproject.toml. Its keys are
     `program`, which names the model, and the long options below, which override them.
 
     Example: meshd model serve digits.onnx --region London
+
+    Example: meshd model serve --name api --with uvicorn -f app.py -- uvicorn app:app --port {port}
     """
     client = Client(home)
-    if name or not (project or has_table(Path(), "model", model)):
-        typed = DescribedWork(name or _default_name(model), [model], options)
-    else:
-        typed = DescribedWork(model, [], options)
-    work = describe(context, "model", typed, project)
+    typed = _typed(context, name, words or [], options)
+    if not name:
+        if typed.is_command or not words:
+            raise InputError(
+                "usage", "give a MODEL, or --name NAME with a server's command or image"
+            )
+        if project or has_table(Path(), "model", words[0]):
+            typed = DescribedWork(words[0], [], options)
+        else:
+            typed = replace(typed, name=_default_name(words[0]))
+    work = _described(context, typed, project)
     with work.naming_keys():
         check_model(client, work.name, work.options, work.folder)
     answer = _order(client, work, work.project, is_update=False, dry_run=False)
@@ -121,7 +129,7 @@ def update(
     context: click.Context,
     name: ServedName,
     options: ModelOptions,
-    model: NewModel = None,
+    words: Words = None,
     project: ProjectFolder = None,
     dry_run: DryRun = False,
     retry: Retry = False,
@@ -136,14 +144,13 @@ def update(
     Without a model, the table in pyproject.toml describes the version, as for `serve`.
 
     Example: meshd model update digits digits.onnx --region London --replicas 2
+
+    Example: meshd model update api --with uvicorn -f app.py -- uvicorn app:app --port {port}
     """
     client = Client(home)
     old = client.get(served_path(name))
     how = {"is_update": True, "dry_run": dry_run, "retry": retry}
-    typed = DescribedWork(old["name"], [model] if model else [], options)
-    work = describe(context, "model", typed, project)
-    if not (work.program or work.table):
-        raise InputError("usage", f"name the new model; {lacking_table('model', work.name)}")
+    work = _described(context, _typed(context, old["name"], words or [], options), project)
     answer = _order(client, work, work.project or old.get("project", ""), **how)
     changes = answer["changes"]
     if not json:
@@ -152,6 +159,8 @@ def update(
         answer = _wait_until_updated(client, answer) | {"changes": changes}
     if answer["rolled_back"] and not (dry_run and changes):
         advice = "correct the model or its options, or add --retry to try it again"
+        if answer["kind"] == "server":
+            advice += f"; see its log: meshd model logs {shlex.quote(answer['name'])}"
         raise MeshError(answer["update_code"], f"{rollback_text(answer)}; {advice}")
     if json:
         print_json(answer)
@@ -160,12 +169,33 @@ def update(
         print_line(f"version {answer['version']} of {answer['name']} {state}")
 
 
+def _typed(
+    context: click.Context, name: str, words: list[str], options: ModelOptions
+) -> DescribedWork[ModelOptions]:
+    """Return a model as it was typed. Its words are a command if they follow a double dash."""
+    is_command = bool(words) and words == context.meta["after_dashes"]
+    if len(words) > 1 and not is_command:
+        advice = "a server has only its command, after a double dash, and --name and --file"
+        raise InputError("usage", f"give one model, not {words[0]!r} and {words[1]!r}; {advice}")
+    return DescribedWork(name, words, options, is_command=is_command)
+
+
+def _described(
+    context: click.Context, typed: DescribedWork[ModelOptions], project: Path | None
+) -> DescribedWork[ModelOptions]:
+    work = describe(context, "model", typed, project)
+    if not (work.program or work.table or is_server(work)):
+        message = "name the new model, or a server's command after a double dash"
+        raise InputError("usage", f"{message}; {lacking_table('model', work.name)}")
+    return replace(work, is_command=typed.is_command) if typed.program else work
+
+
 def _order(
     client: Client, work: DescribedWork[ModelOptions], project: str, **how: bool
 ) -> dict[str, Any]:
     """Package a model and order it, with progress and warnings on the terminal."""
     with work.naming_keys(), packaged(client, work, project, print_warning) as built:
-        print_package(work.program[0], built.package)
+        print_package(work.name if is_server(work) else work.program[0], built.package)
         with TransferProgress() as progress:
             answer = order_model(client, built, **how, progress=progress.advance)
     for warning in answer.get("warnings", ()):
@@ -197,7 +227,12 @@ def _wait_until_updated(client: Client, answer: dict[str, Any]) -> dict[str, Any
                 message = f"version {version} of {name} is not loaded yet, and stays ordered: "
                 message += f"{answer['update_message']}; {watch}"
                 raise MeshError(answer["update_code"] or "no-candidates", message)
-            progress.show(f"loading version {version}; Ctrl-C leaves it ordered")
+            parts = (
+                f"loading version {version}",
+                answer["update_message"],
+                "Ctrl-C leaves it ordered",
+            )
+            progress.show("; ".join(filter(None, parts)))
             time.sleep(POLL_S)
             answer = client.get(served_path(name))
             if answer["version"] != version:
@@ -211,8 +246,12 @@ def _wait_or_stop(client: Client, answer: dict[str, Any]) -> dict[str, Any]:
     try:
         return _wait_until_loaded(client, answer)
     except KeyboardInterrupt, MeshError:
+        path = served_path(answer["name"])
+        with suppress(MeshError, KeyboardInterrupt):
+            if answer["kind"] == "server":  # Its log ends with the model.
+                print_status(*log_lines(client.get(f"{path}/logs")[:1]))
         with suppress(MeshError):
-            client.post(f"{served_path(answer['name'])}/stop")
+            client.post(f"{path}/stop")
         raise
 
 
@@ -244,6 +283,8 @@ def _report(client: Client, answer: dict[str, Any], json: bool) -> None:
     is_chat = answer["kind"] == "chat"
     takes_text = answer["kind"] != "onnx"
     endpoint = client.post("/v1/endpoint") if takes_text and not client.remote else {}
+    if endpoint and answer["kind"] == "server":
+        endpoint["server_url"] = f"{endpoint['base_url'].removesuffix('/v1')}/models/{name}/"
     if json:
         return print_json(answer | endpoint)
     nodes = [row["node_name"] for row in answer["replicas"] if row["role"] == "serving"]
@@ -253,4 +294,7 @@ def _report(client: Client, answer: dict[str, Any], json: bool) -> None:
     if endpoint:
         print_fields([("model", name), *endpoint.items()])
     word = shlex.quote(name)
-    print_status(f"ask it: meshd model infer {word} {ask}", f"watch it: meshd model show {word}")
+    hint = f"ask it: meshd model infer {word} {ask}"
+    if answer["kind"] == "server":
+        hint = f"read its log: meshd model logs {word}"
+    print_status(hint, f"watch it: meshd model show {word}")

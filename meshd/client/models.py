@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshd.client.connection import Client, served_path
+from meshd.client.options.groups import values_of
 from meshd.client.options.model import ModelOptions
 from meshd.client.upload import Progress, upload
 from meshd.host.adapters.scratch_folder import scratch_folder
@@ -37,7 +38,7 @@ def check_model(client: Client, name: str, options: ModelOptions, folder: Path) 
     Raises:
         MeshError: The daemon's reason why it would not serve the model.
     """
-    request = {"memory_mb": 1} | options.request_keys(folder, lambda warning: None)
+    request = {"memory_mb": 1} | options.limits | options.request_keys(folder, lambda warning: None)
     client.post("/v1/served/check", **request, name=name, kind="onnx", parts=[])
 
 
@@ -62,7 +63,12 @@ def build_model(
     Raises:
         InputError: If the model cannot be found or read, or an option does not apply to it.
     """
-    keys = options.request_keys(folder, warn)
+    for option, _ in values_of(options.server):
+        rule = "which is a command after a double dash, a `program` that is a list, or an image"
+        raise InputError("usage", keyed(t"{f'--{option.key}':key} is for a server, {rule}"))
+    if (options.gpus or 1) > 1:
+        warn("a replica computes on one GPU, so its others stay idle")
+    keys = options.limits | options.request_keys(folder, warn)
     with scratch_folder(stages_parent()) as scratch:
         package = package_model(
             model, scratch, options.stages, options.bits, options.context_tokens, folder
@@ -135,12 +141,12 @@ def package_model(
     if path.is_file() and path.suffix in (".safetensors", ".json"):
         raise InputError("bad-model", f"for a language model, give its folder: {path.parent}")
     if path.is_file() or (path.suffix == ".onnx" and not path.is_dir()):
-        _refuse_language_options(stages, bits, context)
+        refuse_language_options(stages, bits, context)
         package = package_onnx(path)
     elif _is_embedding_model(folder := path if path.is_dir() else _download(model, check)):
         from meshd.apps.serving.models.embedding import package_embedding_model
 
-        _refuse_language_options(stages, bits, context)
+        refuse_language_options(stages, bits, context)
         with working("adding its pooling"):
             package = package_embedding_model(folder, scratch)
     else:
@@ -156,7 +162,8 @@ def package_model(
     return package
 
 
-def _refuse_language_options(*options: object) -> None:
+def refuse_language_options(*options: object) -> None:
+    """Raise "usage" if `--split`, `--bits` or `--context`, whose values are given, is set."""
     if any(options):
         raise InputError(
             "usage", keyed(t"<--split>, <--bits> and <--context> are for language models")

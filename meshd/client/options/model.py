@@ -11,6 +11,7 @@ from meshd.client.options.completion import complete_node
 from meshd.client.options.groups import keys_of
 from meshd.client.options.place import EVERYWHERE, Heading, Speed
 from meshd.client.options.program import GpuMemory, Gpus, OperatorName
+from meshd.client.options.server import ServerOptions
 from meshd.host.adapters.region_files import read_outline
 from protocols.errors import InputError, blaming
 from protocols.faults import keyed
@@ -133,7 +134,7 @@ Memory = Annotated[
         read=_read_memory,
         metavar="SIZE",
         help="Memory limit of each replica, such as 2G, or a number of MiB. Default: estimated "
-        "from the size of the model.",
+        "from the size of the model, or of a server's files.",
     ),
 ]
 
@@ -162,19 +163,22 @@ class ModelOptions:
     spread: Spread = None
     sunlit: Sunlit = False
     only_in_region: OnlyInRegion = False
+    server: ServerOptions = ServerOptions()  # noqa: RUF009 (it is frozen)
+
+    @property
+    def limits(self) -> dict[str, int]:
+        """The limits of a replica that are given, by their keys in a job."""
+        return dict(keys_of(self).get("limits", {}))
 
     def request_keys(self, folder: Path, warn: Callable[[str], None]) -> dict[str, Any]:
-        """Return the keys of a `ServeRequest` that do not depend on the model's files.
+        """Return the keys of a `ServeRequest` that say where and how often a model is loaded.
 
         Raises:
             InputError: If options conflict, or a GeoJSON file in `folder` cannot be read.
         """
         places = _fixed_places(self.over or [], self.speed_km_h)
-        limits = keys_of(self).get("limits", {})
-        if limits.get("gpu_memory_mb") == 0:
+        if self.limits.get("gpu_memory_mb") == 0:
             raise InputError("usage", keyed(t"<--gpu-memory> must be at least 1M"))
-        if (self.gpus or 1) > 1:
-            warn("a replica computes on one GPU, so its others stay idle")
         nodes = (name.strip() for text in self.on or () for name in text.split(","))
         optional = {
             "labels": self.label,
@@ -192,7 +196,6 @@ class ModelOptions:
             "heading_deg": self.heading_deg,
             "replicas": self.replicas,
             "replicas_max": self.replicas_max,
-            **limits,
             **_places_with_outlines(places, self.radius_km, folder, warn),
             **{key: value for key, value in optional.items() if value},
         }

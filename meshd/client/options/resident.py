@@ -41,6 +41,12 @@ Nodes = Annotated[
         autocompletion=complete_node,
     ),
 ]
+OnlyNode = Annotated[
+    str | None,
+    Option(
+        "--on", help="Node or pattern to show. Default: all nodes.", autocompletion=complete_node
+    ),
+]
 Packages = Annotated[
     Texts,
     Option(

@@ -28,6 +28,8 @@ class DescribedWork[Group]:
     """The folder to which its paths are relative."""
     table: ProjectTable | None = None
     """The table that describes it, if there is one."""
+    is_command: bool = False
+    """Whether a model's `program` is a command, because it follows a double dash or is a list."""
 
     @classmethod
     def from_table(
@@ -57,11 +59,12 @@ class DescribedWork[Group]:
             given = {**given, "env": [*values.get("env", ()), *given["env"]]}
         values |= given
         words = program or table.keys.get("program", [])
-        if isinstance(words, str):
-            words = [words]
+        is_command = not isinstance(words, str)
         overridden = frozenset(key for key, each in options.items() if each.name in given)
         own = replace(table, overridden=overridden)
-        return DescribedWork(name, list(words), assemble(GROUPS[kind], values), file.folder, own)
+        group = assemble(GROUPS[kind], values)
+        words = list(words) if is_command else [words]
+        return DescribedWork(name, words, group, file.folder, own, is_command)
 
     @property
     def project(self) -> str:

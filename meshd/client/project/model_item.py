@@ -1,7 +1,7 @@
 """Compares a served model with its table."""
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 
 from meshd.client.connection import Client, served_path
@@ -12,12 +12,24 @@ from meshd.client.project.item import ItemPlan, Planning, Record
 from protocols.errors import InputError
 
 
+def is_server(work: DescribedWork[ModelOptions]) -> bool:
+    """Return whether a model is a user's own server, which has a command or an image."""
+    if work.program:
+        return work.is_command
+    return work.options.server.container.image is not None
+
+
 def packaged(
     client: Client, work: DescribedWork[ModelOptions], project: str, warn: Callable[[str], None]
 ) -> AbstractContextManager[BuiltModel]:
-    """Return the context in which a model is packaged, as `build_model` does."""
+    """Return the context in which a model is packaged, as `build_model` or `build_server` does."""
+    if is_server(work):
+        from meshd.client.own_server import build_server
+
+        return nullcontext(build_server(client, work, project, warn))
     if not work.program:
-        raise InputError("usage", "give `program` the model's file, folder or Hugging Face name")
+        model = "the model's file, folder or Hugging Face name"
+        raise InputError("usage", f"give `program` {model}, or a server's command as a list")
     return build_model(client, work.name, work.program[0], work.options, work.folder, project, warn)
 
 

@@ -25,7 +25,7 @@ GROUPS: dict[WorkKind, Any] = {
 
 def keys_record(kind: WorkKind) -> type[msgspec.Struct]:
     """Return the record that has the valid keys of a kind's tables, with their types."""
-    program = {"model": KeyText, "resident": KeyTexts}.get(kind, tuple[KeyText, ...])
+    program = KeyTexts if kind in ("model", "resident") else tuple[KeyText, ...]
     options = list(options_of(GROUPS[kind]))
     keys = [("program", program, UNSET), *((each.name, _key_type(each), UNSET) for each in options)]
     names = {each.name: each.key for each in options}
