@@ -9,6 +9,7 @@ import tempfile
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -29,7 +30,7 @@ from meshd.host.adapters.terminal import (
     print_warning,
 )
 from meshd.host.adapters.user_files import read_user_text
-from protocols.errors import InputError, MeshError
+from protocols.errors import MALFORMED, InputError, MeshError
 
 if TYPE_CHECKING:
     from meshd.cli.array_formats import SpooledOutputs
@@ -137,20 +138,24 @@ def infer(
     An ONNX model takes arrays, either as one request or as a stream of requests called frames. On
     stdin, frames are JSON lines or concatenated .npy arrays. Responses are printed in the order of
     the frames, and none is lost in a handover between satellites. A language model takes a prompt,
-    and an embedding model takes one text in the same way.
+    and so does your own server if it has OpenAI's chat completions. An embedding model takes one
+    text in the same way.
 
     Example: meshd model infer digits --input images.npy --stream --rate 10
     """
     client = Client(home)
     if (kind := client.get(served_path(model))["kind"]) != "onnx":
         if (prompt is None) == (input_ is None) or output or rate or latest:
-            what = "a language model" if kind == "chat" else "an embedding model"
+            what = {"chat": "a language model", "server": "a server"}.get(
+                kind, "an embedding model"
+            )
             message = f"{model} is {what}: give either --prompt or --input"
             raise InputError("usage", f"{message}, and none of --out, --rate and --latest")
         text = prompt if input_ is None else read_user_text(input_, PROMPT_BYTES_MAX)
         if kind == "embedding":
             return _embed(client, model, text or "", json, is_stream=stream)
-        return _chat(client, model, text or "", max_tokens, temperature, json)
+        with _blaming_server(model) if kind == "server" else nullcontext():
+            return _chat(client, model, text or "", max_tokens, temperature, json)
     if prompt is not None or not (input_ or stream):
         raise InputError("usage", f"{model} takes arrays: give --input FILE, or --stream for stdin")
     if output is not None and not is_stdout(output, json=json, binary=True):
@@ -326,6 +331,19 @@ def _embed(client: Client, model: str, text: str, json: bool, *, is_stream: bool
     print_line(msgspec.json.encode(answer["data"][0]["embedding"]).decode())
 
 
+@contextmanager
+def _blaming_server(model: str) -> Iterator[None]:
+    """Explain an answer of a user's server that does not follow OpenAI's protocol."""
+    try:
+        yield
+    except (MeshError, *MALFORMED) as error:
+        if isinstance(error, MeshError) and error.code not in ("bad-answer", "daemon-gone"):
+            raise
+        message = f"{model} gave no whole answer to OpenAI's POST /v1/chat/completions"
+        advice = f"see `meshd model logs {model}`, or call its own paths below /models/{model}/"
+        raise MeshError("bad-answer", f"{message}; {advice}") from None
+
+
 def _chat(
     client: Client, model: str, prompt: str, tokens_max: int, temperature: float, json: bool
 ) -> None:
@@ -335,15 +353,19 @@ def _chat(
     if json:
         return print_json(client.post("/v1/chat/completions", **request))
     for data in client.server_events("/v1/chat/completions", **request, stream=True):
+        if data.strip() == b"[DONE]":  # A user's server need not give a reason.
+            return print_bytes(b"\n")
         chunk = msgspec.json.decode(data)
         if "error" in chunk:
             print_bytes(b"\n")
             raise MeshError(chunk["error"]["code"], chunk["error"]["message"])
-        print_bytes(chunk["choices"][0]["delta"].get("content", "").encode())
-        if reason := chunk["choices"][0]["finish_reason"]:
+        choice = chunk["choices"][0] if chunk["choices"] else {"delta": {}}
+        print_bytes((choice["delta"].get("content") or "").encode())
+        if reason := choice.get("finish_reason"):
             print_bytes(b"\n")
+            speed = speed_lines(chunk["meshd"]) if "meshd" in chunk else ()
             cut = ["the answer was cut off at --max-tokens or at the model's context length"]
-            return print_status(*speed_lines(chunk["meshd"]), *cut * (reason == "length"))
+            return print_status(*speed, *cut * (reason == "length"))
     raise MeshError("daemon-gone", "the daemon stopped before the answer was complete")
 
 

@@ -32,7 +32,6 @@ def built(folder: Path, program="fire:watch", warn=pytest.fail, **options):
         (WATCH, {"program": print}, "name the function"),
         (WATCH, {"program": None}, "give a MODULE:FUNCTION"),
         (WATCH, {"image": "probe.tar"}, "neither a function"),
-        (WATCH, {"program": ["sh"], "requirements": ["numpy"]}, "needs a function"),
         (WATCH, {"healthy_after": 5}, "did you mean healthy_after_s"),
         (WATCH, {"watchdog_s": "5m"}, "seconds, not '5m'"),
         ("def watch(): ...", {}, "one argument"),

@@ -132,6 +132,7 @@ class _Exchange:
             "type": "http",
             "method": self._request.method.decode().upper(),
             "path": unquote(path.decode()),
+            "raw_path": path,
             "query_string": query,
             "headers": list(self._request.headers),
         }

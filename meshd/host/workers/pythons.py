@@ -53,6 +53,7 @@ class NodePythons:
             raise MeshError("environment-failed", f"the job has no wheels for {python_platform()}")
         wheels = {cid: Path(files[cid]) for cid in options.environments[platform]}
         async with self.environments.using(python, wheels, verify, report) as folder:
+            shard = replace(shard, programs=str(folder / "bin"))
             yield _run_by(shard, str(folder / "bin" / "python")), (*python.folders, folder)
 
 
