@@ -15,6 +15,7 @@ from meshd.apps.serving.logic.choice import HEARTBEAT_NS, UNANSWERED_MAX, count_
 from meshd.apps.serving.logic.tombstones import Tombstone, Tombstones, explanation_of
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_names import PublishedModel, find_model
+from meshd.cluster.tolerances import TRANSFER
 from meshd.daemon.context import DaemonContext
 from meshd.network.forwarding.liveness import Liveness
 from protocols.errors import MeshError, NotFound
@@ -143,6 +144,10 @@ class ModelClient:
         one.
         """
         return self.liveness.silent.union(self._refusing)
+
+    def is_behind_gap(self, node: NodeId) -> bool:
+        """Return whether a node is predicted to be out of contact, as after it has set."""
+        return TRANSFER.is_gap(self.delays.get(node, 0))
 
     def round_trip_ns(self, node: NodeId) -> Duration:
         """Return the round-trip light time to a node in real time, or 60 s if no route is known."""

@@ -31,6 +31,9 @@ WINDOW_STEP_NS = 5 * MINUTE
 WINDOW_NS = 20 * MINUTE
 """Length of that period, to which the lead time of a search is added."""
 
+FORESIGHT_NS = WINDOW_NS - WINDOW_STEP_NS
+"""Time beyond that lead time for which passes are always known."""
+
 RANKED_MAX = 128
 """Number of surveyed satellites whose whole passes are compared in one search for a successor."""
 
@@ -156,15 +159,13 @@ class PassFinder:
     ) -> list[int]:
         """Return the sites to look up, best first, so that a place can change hands at `at`.
 
-        The result is empty while that is far off. Otherwise it has the satellites that would stay
-        at least half as long again as the known ones, followed by those that rise soon after.
+        The result has the satellites that would stay at least half as long again as the known ones,
+        followed by those that rise soon after. Call this only once `is_search_due`.
 
         Args:
             stays: The time at which each known node that could take over leaves the place.
             count: The number of satellites that are needed.
         """
-        if not self.is_search_due(at, now):
-            return []
         until = min(sorted(stays)[-count:]) if len(stays) >= count else at
         passes = self.site_passes(place, self._suggestions(place, at, now), now)
         ranked = sorted(

@@ -433,7 +433,9 @@ class TurnDriver[Driven: Service](ABC):
         others = [
             stays[node] for node in stays if node not in (*service.excluded, service.row.node)
         ]
-        return self._hosts.finder.unknown_successors(place, others, 1, at, now)
+        finder = self._hosts.finder
+        is_due = finder.is_search_due(at, now)
+        return finder.unknown_successors(place, others, 1, at, now) if is_due else []
 
     def _on_standby_report(
         self, service: Driven, standby: WarmStandby, report: ReportJob, now: Instant

@@ -27,6 +27,7 @@ class Hosts:
     """
 
     reaches_all = False
+    is_isolated = False
 
     def __init__(self, replicas_max: int = 1) -> None:
         deployment = Deployment(SPEC, 0, replicas_max=replicas_max)
@@ -62,6 +63,7 @@ class Hosts:
         return False
 
     is_late = is_pass_due
+    has_set = is_pass_due
 
     def load_refusal(self, node: NodeId) -> str:
         return ""

@@ -6,25 +6,31 @@ successor) and the time of the handover. It goes to the satellite that stays ove
 or to the nearest node if no satellite overhead is free. Handover is make-before-break: the holder
 keeps serving until its successor has loaded the model. With a radius, `proximity` narrows the
 choice to near satellites.
+
+A slow start and a long answer move the handover earlier. An *isolated* satellite, which reaches no
+other, can load nothing before it rises and can finish no answer after it sets.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from meshd.apps.serving.logic.coverage import PlaceCoverage
 from meshd.base.waits import REAL_TIME, Pace
-from meshd.scheduler.placement.succession import AHEAD_NS, PlacePasses
+from meshd.scheduler.placement.succession import AHEAD_NS, FORESIGHT_NS, PlacePasses
 from protocols.serve import ReplicaAssignment
-from protocols.types import MILLISECOND, SECOND, Instant, NodeId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 LOADING_NS = 15 * SECOND
-"""Real time that a successor is given to load the model.
+"""Minimum real time that a successor is given to load the model.
 
 A successor is chosen this long before the handover, or `AHEAD_NS` of mission time before it if that
 is longer. This limit matters only when the mission clock runs faster than real time.
 """
+
+START_FACTOR = 2
+"""Multiple of the measured start time that a successor is given to load the model."""
 
 MARGIN_NS = SECOND // 2
 """Real time by which a handover precedes the setting of the old satellite.
@@ -60,6 +66,17 @@ class Handover(NamedTuple):
     why: Reason
 
 
+class HandoverNeeds(NamedTuple):
+    """The circumstances that decide how early the handovers of a model must be."""
+
+    start_ns: Duration = 0
+    """Time that a replica takes to load."""
+    drain_ns: Duration = 0
+    """Time for which the old holder should stay in view after a handover."""
+    is_isolated: bool = False
+    """Whether satellites cannot reach each other, so that one of them must run all stages."""
+
+
 class ReplicaAssigner:
     """Chooses the holder and the successor of each replica assignment for one place.
 
@@ -75,9 +92,28 @@ class ReplicaAssigner:
     ) -> None:
         self.assignments = [ReplicaAssignment(place, stage) for stage in stages]
         self._keeps_standbys = keeps_standbys
-        self.ahead_ns = max(AHEAD_NS, pace.stretch(LOADING_NS))
-        """Time before a handover at which the successor is chosen."""
+        self.needs = HandoverNeeds()
+        self.resizes_at: Instant = 0
+        """The earliest time at which autoscaling may change the number of assignments."""
+        self.busy_at: Instant = 0
+        """The last time at which the load needed all assignments."""
+        self._ahead_min_ns = max(AHEAD_NS, pace.stretch(LOADING_NS))
         self._margin_ns = pace.stretch(MARGIN_NS)
+
+    @property
+    def early_ns(self) -> Duration:
+        """The time by which a slow start and a long answer move the choice of a successor."""
+        loading_ns = max(0, START_FACTOR * self.needs.start_ns - self._ahead_min_ns)
+        return min(loading_ns + self.needs.drain_ns, FORESIGHT_NS)
+
+    @property
+    def ahead_ns(self) -> Duration:
+        """The time before the holder leaves at which its successor is chosen."""
+        return self._ahead_min_ns + self.early_ns
+
+    def _last_request_at(self, leaves_at: Instant) -> Instant:
+        """Return the time from which a holder that leaves should get no new requests."""
+        return leaves_at - self._margin_ns - self.needs.drain_ns
 
     def advance(self, coverage: PlaceCoverage, is_ready: IsReady, now: Instant) -> list[Handover]:
         """Perform the handovers that are due, plan the next ones, and return those performed.
@@ -91,6 +127,8 @@ class ReplicaAssigner:
         changes = []
         for index, assignment in enumerate(self.assignments):
             allowed = self._spread(coverage, index)
+            if lasting := self._lasting(coverage, assignment, is_ready, now):
+                allowed = allowed.among(lasting)
             if assignment.successor not in allowed.delays:
                 assignment = replace(assignment, successor=None, switch_at=None)
             new_holder, why = self._next_holder(assignment, allowed, is_ready, now)
@@ -107,6 +145,8 @@ class ReplicaAssigner:
                     )
                 )
                 assignment = ReplicaAssignment(assignment.place, assignment.stage, new_holder)
+            elif lasting and assignment.holder not in lasting:
+                assignment = ReplicaAssignment(assignment.place, assignment.stage)
             self.assignments[index] = assignment
         for index, assignment in enumerate(self.assignments):
             if assignment.holder is not None:
@@ -128,6 +168,23 @@ class ReplicaAssigner:
             return is_ahead and self._is_still_planned(each, passes, now)
 
         return all(map(can_wait, self.assignments))
+
+    def _lasting(
+        self, coverage: PlaceCoverage, own: ReplicaAssignment, is_ready: IsReady, now: Instant
+    ) -> set[NodeId]:
+        """Return the isolated satellites that stay for a whole answer, if one is a ready rival.
+
+        A holder that sets then leaves its requests to that replica, even without a successor.
+        """
+        stays = coverage.stays(now) if self.needs.is_isolated else {}
+        lasting = {node for node, until in stays.items() if self._last_request_at(until) > now}
+        holders = {each.holder for each in self._rivals(own) if each is not own}
+        return lasting if any(is_ready(n, own.stage) for n in lasting & holders) else set()
+
+    def _rivals(self, own: ReplicaAssignment) -> list[ReplicaAssignment]:
+        """Return the assignments that should have different nodes, including the given one."""
+        is_shared = self.needs.is_isolated
+        return [each for each in self.assignments if each.stage == own.stage or not is_shared]
 
     def _spread(self, coverage: PlaceCoverage, index: int) -> PlaceCoverage:
         """Return the nodes that keep one assignment apart from the others, if they are spread."""
@@ -155,7 +212,7 @@ class ReplicaAssigner:
         if assignment.holder in coverage.delays:
             is_due = assignment.switch_at is not None and assignment.switch_at <= now
             return warm if is_due else None, "left"
-        holders = {each.holder for each in self.assignments if each.holder is not None}
+        holders = {each.holder for each in self._rivals(assignment) if each.holder is not None}
         rivals = {
             each.holder
             for each in self.assignments
@@ -171,19 +228,25 @@ class ReplicaAssigner:
         """Return the assignment with its planned successor, or else its standby, brought up to
         date.
         """
-        if assignment.switch_at is not None and self._is_still_planned(assignment, coverage, now):
-            return assignment
-        others = [each for each in self.assignments if each is not assignment]
-        taken = {each.holder for each in self.assignments if each.holder is not None}
-        taken |= {each.successor for each in others if each.successor and each.switch_at}
         leaves_at = coverage.leaves_at(assignment.holder, now)
+        if assignment.switch_at is not None and self._is_still_planned(assignment, coverage, now):
+            span = coverage.pass_at(assignment.successor, assignment.switch_at)
+            if span is None or leaves_at == now:
+                return assignment
+            switch_at = max(span[0], self._last_request_at(leaves_at), now)  # Answers may grow.
+            return replace(assignment, switch_at=min(switch_at, assignment.switch_at))
+        rivals = self._rivals(assignment)
+        others = [each for each in rivals if each is not assignment]
+        taken = {each.holder for each in rivals if each.holder is not None}
+        taken |= {each.successor for each in others if each.successor and each.switch_at}
         planned = self._next_overhead(coverage, leaves_at, taken, now)
         if planned is None and leaves_at == now:
             planned = _much_nearer(assignment, coverage, taken, now)
-        if planned is not None:
+        if planned is not None and planned[1] in coverage.delays:  # Or else it has yet to rise.
             return replace(assignment, successor=planned[1], switch_at=planned[0])
-        standby = assignment.successor if self._keeps_standbys else None
-        if self._keeps_standbys and standby is None:
+        keeps_standby = self._keeps_standbys and not self.needs.is_isolated
+        standby = assignment.successor if keeps_standby else None
+        if keeps_standby and standby is None:
             taken |= {each.successor for each in others if each.successor is not None}
             standby = coverage.nearest(taken) or self._least_used(coverage, [assignment.holder])
         return replace(assignment, successor=standby, switch_at=None)
@@ -198,7 +261,7 @@ class ReplicaAssigner:
         """
         assert assignment.switch_at is not None
         stay = coverage.pass_at(assignment.holder, now)
-        if stay is not None and stay[1] - self._margin_ns > assignment.switch_at:
+        if stay is not None and self._last_request_at(stay[1]) > assignment.switch_at:
             return False
         is_overhead_at_switch = (
             coverage.pass_at(assignment.successor, assignment.switch_at) is not None
@@ -213,20 +276,35 @@ class ReplicaAssigner:
     ) -> tuple[Instant, NodeId] | None:
         """Return the handover time and the satellite that should follow the current holder.
 
-        The choice is the free satellite that stays longest after `leaves_at`, or else the next one
-        to rise. Return None if there is no such satellite, or if it is too early to choose.
+        The choice is the free satellite that stays longest after `leaves_at`, or after a start that
+        outlasts the holder's pass, or else the next one to rise. Return None if there is no such
+        satellite, or if it is too early to choose.
         """
         if leaves_at - now > self.ahead_ns:
             return None
-        stays = coverage.stays(leaves_at)
-        early = coverage.stays(leaves_at - 2 * self._margin_ns)
-        # Prefer satellites that rise early enough to have their link up by the handover.
-        linked = {node: until for node, until in stays.items() if node in early}
-        node = coverage.choose(linked, taken, leaves_at) or coverage.choose(stays, taken, leaves_at)
-        if node is not None and (span := coverage.pass_at(node, leaves_at)):
-            return max(span[0], leaves_at - self._margin_ns, now), node
-        rise = coverage.next_to_rise(leaves_at, taken)
+        at = max(leaves_at, now + self.needs.start_ns)
+        for stays in self._shortlists(coverage, at, now):
+            if (node := coverage.choose(stays, taken, at)) and (span := coverage.pass_at(node, at)):
+                return max(span[0], self._last_request_at(leaves_at), now), node
+        rise = coverage.next_to_rise(at, taken)
         return rise if rise is not None and rise[0] - now <= self.ahead_ns else None
+
+    def _shortlists(
+        self, coverage: PlaceCoverage, at: Instant, now: Instant
+    ) -> Iterator[dict[NodeId, Instant]]:
+        """Yield the stays of the satellites overhead at `at`, first of those that rise in time.
+
+        A satellite should have its link up by the handover, and an isolated one should also have
+        loaded the model. That counts only if it outstays the holder, so that replicas do not churn.
+        """
+        start_ns, drain_ns, is_isolated = self.needs
+        stays = coverage.stays(at)
+        leads = (START_FACTOR * start_ns + drain_ns, start_ns + drain_ns, start_ns, 0)
+        for lead_ns in leads if is_isolated else [0]:
+            early = coverage.stays(max(now, at - lead_ns) - 2 * self._margin_ns)
+            enough = at + min(lead_ns, AHEAD_NS)
+            yield {node: until for node, until in stays.items() if node in early and until > enough}
+        yield stays
 
     def _least_used(self, coverage: PlaceCoverage, excluded: Container[object]) -> NodeId | None:
         """Return the node with the fewest assignments, for when there are too few nodes to go

@@ -15,10 +15,11 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from meshd.apps.serving.logic.assignments import NEARER_NS, Handover, ReplicaAssigner
+from meshd.apps.serving.logic.assignments import NEARER_NS, Handover, HandoverNeeds, ReplicaAssigner
 from meshd.apps.serving.logic.coverage import CoverageReader, PlaceCoverage
 from meshd.apps.serving.logic.deployment import Deployment
 from meshd.apps.serving.logic.host_rules import ModelConstraints
+from meshd.apps.serving.logic.lead_times import LeadTimes
 from meshd.base.waits import Pace
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.network.forwarding.liveness import Liveness
@@ -80,6 +81,9 @@ BUSY_LOW = 0.4
 SETTLE_NS = 3 * SECOND
 """Autoscaling cooldown: the minimum time between two changes of a place's replica count."""
 
+IDLE_STARTS = 3
+"""Multiple of a model's start time for which its load must be low before a replica is removed."""
+
 Outgoing: TypeAlias = list[tuple[NodeId, ServeMessage]]
 """Messages for the caller to send, as pairs of destination node and message."""
 
@@ -96,6 +100,10 @@ class Replica:
     """Time at which the next load request is due."""
     lacks_program: bool = False
     """Whether the next load request must carry the program of a server."""
+    heard_at: Instant | None = None
+    """Time of the replica's last report."""
+    loading_ns: Duration = 0
+    """Time for which the replica has been loading while it was in contact."""
 
 
 @dataclass(slots=True)
@@ -157,7 +165,7 @@ class ModelController:
         self._refusals = ""
         """The constraints that some nodes violate, while the model has no replica."""
         self._assigners: dict[Place, ReplicaAssigner] = {}
-        self._resized_at: dict[Place, Instant] = {}
+        self._lead_times = LeadTimes(pace)
         self._excluded = FailedNodes()
 
     @property
@@ -193,6 +201,11 @@ class ModelController:
         replica = None if node is None else self.replicas.get((node, stage))
         return replica is not None and replica.last.state == "ready"
 
+    def _can_take_over(self, node: NodeId | None, stage: int) -> bool:
+        """Return whether a successor is ready. An isolated one needs all stages for that."""
+        stages = range(self._spec.stage_count) if self._coverage_reader.is_isolated else [stage]
+        return all(self.is_loaded(node, each) for each in stages)
+
     def diagnosis(self) -> str:
         """Return a human-readable reason why the model cannot serve requests, or "" if it can."""
         if self.is_ready:
@@ -225,7 +238,8 @@ class ModelController:
                 self.clients.setdefault(NodeId(assignment.place), Subscriber(Usage(), now))
 
     def succeed(self, former: ModelController) -> None:
-        """Take over the clients and the record of handovers from the previous version."""
+        """Take over the clients, handovers and lead times of the previous version."""
+        self._lead_times.inherit(former._lead_times)
         self.clients = {n: Subscriber(c.usage, c.heard_at) for n, c in former.clients.items()}
         self.handovers = deque((*former.handovers, *self.handovers), HANDOVERS_MAX)
         self.handover_count += former.handover_count
@@ -237,6 +251,7 @@ class ModelController:
         replica = self.replicas.get((node, state.stage))
         if replica is None:
             return
+        self._measure(replica, state, now)
         replica.last = state
         replica.lacks_program = bool(state.code)
         self._liveness.on_heard((node, state.stage))
@@ -251,6 +266,19 @@ class ModelController:
                 self.failure = None
             if not any(n == node and r.last.code for (n, _), r in self.replicas.items()):
                 self._excluded.discard(node)
+
+    def _measure(self, replica: Replica, state: ReplicaState, now: Instant) -> None:
+        """Record a replica's longest answer, and its start time once it is ready."""
+        if state.longest_ns is not None:
+            self._lead_times.on_answer(state.longest_ns, now)
+        if replica.last.state != "loading" or replica.heard_at is None:
+            replica.loading_ns = 0
+        else:
+            silence_ns = self._pace.stretch(MISSED_MAX * RENEW_NS)
+            replica.loading_ns += max(0, min(now - replica.heard_at, silence_ns))
+            if state.state == "ready":
+                self._lead_times.on_started(replica.loading_ns)
+        replica.heard_at = now
 
     def readmit(self, node: NodeId, now: Instant) -> None:
         """Try a node again soon, because the cause of its replica's failure is being removed."""
@@ -298,10 +326,11 @@ class ModelController:
         self._inherited = ()
         changes: list[Handover] = []
         for place, assigner in self._assigners.items():
+            assigner.needs = self._needs()
             self._autoscale(place, assigner, now)
             if self._is_settled(place, assigner, now):
                 continue
-            for change in assigner.advance(self._coverage(place, now), self.is_loaded, now):
+            for change in assigner.advance(self._coverage(place, now), self._can_take_over, now):
                 has_left = self._has_left(change.before, assigner.ahead_ns, now)
                 changes.append(change._replace(why="left") if has_left else change)
         self.handovers += changes
@@ -310,6 +339,13 @@ class ModelController:
         hosts = [] if self.replicas else self._coverage_reader.hosts(self.deployment.nodes)
         self._refusals = self._rules.explain(hosts, partial(self._refusal, now=now))
         return outgoing + (self._notify_clients() if is_announced else []), changes
+
+    def _needs(self) -> HandoverNeeds:
+        """Return what handovers must allow for. An isolated holder must also get its `Unload`."""
+        is_isolated = self._coverage_reader.is_isolated
+        unload_ns = self._pace.stretch(LINGER_NS) if is_isolated else 0
+        times = self._lead_times
+        return HandoverNeeds(times.start_ns, times.answer_ns + unload_ns, is_isolated)
 
     def _is_settled(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> bool:
         """Return whether a place's assignments stay as they are, whatever its other candidates.
@@ -332,7 +368,7 @@ class ModelController:
         """Return whether a former holder has given up its replica without having failed."""
         if node is None:
             return False
-        if self._coverage_reader.is_drained(node):
+        if self._coverage_reader.is_drained(node) or self._coverage_reader.has_set(node, now):
             return True
         is_ruled_out = self._violation(node, now) or self._rules.is_unfit(node, now, lead_ns)
         return bool(is_ruled_out) and node not in self._excluded
@@ -365,15 +401,19 @@ class ModelController:
         at = min(coverage.leaves_at(node, now) for node in holders)
         reader = self._coverage_reader
         count = len(holders)
+        assigner = self._assigners[place]
+        if not reader.finder.is_search_due(at - assigner.early_ns, now):
+            return []
         near: list[int] = []
         if coverage.proximity is not None:
             near = coverage.proximity.best_sites(count, at)
             if reader.has_candidates(near, coverage, count):
                 # After a short stay's handover, the next successor is chosen at once.
-                for each in self._assigners[place].assignments:
+                for each in assigner.assignments:
                     if each.switch_at is not None:
                         later = coverage.leaves_at(each.successor, each.switch_at)
-                        near += coverage.proximity.best_sites(count, later)
+                        if reader.finder.is_search_due(later - assigner.early_ns, now):
+                            near += coverage.proximity.best_sites(count, later)
                 return near
         stays = coverage.stays(at).values()
         return near + reader.finder.unknown_successors(place, stays, count, at, now)
@@ -447,11 +487,11 @@ class ModelController:
     def _autoscale(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> None:
         """Add or remove one replica of a place according to the utilisation that replicas report.
 
-        Language models are not scaled.
+        The slower a model starts, the longer it keeps a replica. Language models are not scaled.
         """
         assignments = assigner.assignments
         deployment = self.deployment
-        if self._spec.kind == "chat" or now < self._resized_at.get(place, 0):
+        if self._spec.kind == "chat" or now < assigner.resizes_at:
             return
         held = [
             assignment.holder
@@ -459,16 +499,18 @@ class ModelController:
             if assignment.holder and self.is_loaded(assignment.holder, 0)
         ]
         busy = sum(self.replicas[node, 0].last.busy for node in held)
+        if not held or busy >= BUSY_LOW * (len(assignments) - 1):
+            assigner.busy_at = now
+        is_idle = now > assigner.busy_at + IDLE_STARTS * assigner.needs.start_ns
         if len(held) == len(assignments) < deployment.replicas_max and busy > BUSY_HIGH * len(
             assignments
         ):
             assignments.append(ReplicaAssignment(place.name, 0))
-        elif len(assignments) > deployment.replicas and busy < BUSY_LOW * (len(assignments) - 1):
-            assignments.pop()
+        elif len(assignments) > deployment.replicas and is_idle:
+            assignments.remove(min(reversed(assignments), key=lambda each: each.holder in held))
         else:
             return
-        self._resized_at = {p: at for p, at in self._resized_at.items() if at > now}
-        self._resized_at[place] = now + self._pace.stretch(SETTLE_NS)
+        assigner.resizes_at = now + self._pace.stretch(SETTLE_NS)
 
     def _renew(self, now: Instant) -> Outgoing:
         """Return the load requests that are due, and unload requests for replicas no longer needed.
@@ -522,11 +564,8 @@ class ModelController:
         """
         if self._spec.kind == "chat":
             return {stage for node, stage in assigned if not self.is_loaded(node, stage)}
-        return {
-            assignment.stage
-            for assignment in self.assignments
-            if not self.is_loaded(assignment.holder, assignment.stage)
-        }
+        holders = [each.holder for each in self.assignments if each.holder]
+        return set() if holders and all(self.is_loaded(node, 0) for node in holders) else {0}
 
     def _notify_clients(self) -> Outgoing:
         """Return a directory update for each client whose directory has changed."""
@@ -559,7 +598,7 @@ class ModelController:
         """Return an assignment as clients see it, without nodes that have not loaded the
         model yet.
         """
-        if not self.is_loaded(assignment.successor, assignment.stage):
+        if not self._can_take_over(assignment.successor, assignment.stage):
             assignment = replace(assignment, successor=None, switch_at=None)
         return (
             assignment

@@ -43,6 +43,8 @@ IsAllowed: TypeAlias = Callable[[NodeId], bool]
 class PlaceCoverage(PlacePasses):
     """The candidate nodes for serving a place, with their delays and their passes over
     the place.
+
+    Without lasers, `passes` also has the satellites that become candidates once they rise.
     """
 
     delays: Mapping[NodeId, Duration]
@@ -60,6 +62,12 @@ class PlaceCoverage(PlacePasses):
         near = self.proximity.shortlist(free, at) if self.proximity else {}
         return longest_stay(near or free)
 
+    def among(self, nodes: Container[NodeId]) -> PlaceCoverage:
+        """Return the coverage of some of the candidate nodes."""
+        delays = {node: ns for node, ns in self.delays.items() if node in nodes}
+        passes = {node: spans for node, spans in self.passes.items() if node in delays}
+        return PlaceCoverage(passes, delays, proximity=self.proximity)
+
     def apart_from(self, others: Collection[NodeId]) -> PlaceCoverage:
         """Return the coverage of the free nodes in the groups that the `others` use least."""
         free = {node: group for node, group in self.groups.items() if node not in others}
@@ -67,9 +75,7 @@ class PlaceCoverage(PlacePasses):
             return self
         used = Counter(self.groups[node] for node in others if node in self.groups)
         least = min(used[group] for group in free.values())
-        delays = {n: ns for n, ns in self.delays.items() if n in free and used[free[n]] == least}
-        passes = {node: spans for node, spans in self.passes.items() if node in delays}
-        return PlaceCoverage(passes, delays, proximity=self.proximity)
+        return self.among({node for node, group in free.items() if used[group] == least})
 
     def nearest(self, taken: Container[NodeId]) -> NodeId | None:
         """Return the nearest candidate node that is not in `taken`, or None if there is none."""
@@ -101,6 +107,12 @@ class CoverageReader:
         """Whether every live satellite counts as reachable, as it does in a lattice."""
         return self._cluster.geometry.is_lattice
 
+    @property
+    def is_isolated(self) -> bool:
+        """Whether satellites cannot reach each other, neither by laser nor through the ground."""
+        plan = self._router.plan
+        return not (self._router.has_lasers or plan is None or all(plan.relays))
+
     def rules(self, version: Deployment) -> HostRules:
         """Return the rules that apply a version's constraints to the nodes that are known here."""
         constraints = version.constraints or ModelConstraints()
@@ -120,21 +132,31 @@ class CoverageReader:
 
         If any of the nearest eligible nodes is a satellite, only satellites are candidates. Other
         nodes are used when no satellite qualifies, for example without a constellation.
+
+        Delays are measured from the satellite that stays over the place longest, or from this node
+        if that satellite reaches no other. Without lasers, only satellites in contact qualify.
         """
         router = self._router
         known = self.finder.passes(place, now).passes
         passes = {
             node: spans for node, spans in known.items() if self.is_able(node) and is_allowed(node)
         }
-        centre = place.node or longest_stay(PlacePasses(passes).stays(now)) or self._me
-        delays = router.peek_delays_from(centre, now)
-        able = (node for node in delays.nearest() if self.is_able(node) and is_allowed(node))
+        stays = PlacePasses(passes).stays(now)
+        overhead = None if self.is_isolated else longest_stay(stays)
+        delays = router.peek_delays_from(place.node or overhead or self._me, now)
+
+        def is_in_reach(node: NodeId) -> bool:
+            return node in delays and (router.has_lasers or not TRANSFER.is_gap(delays[node]))
+
+        reached = filter(is_in_reach, delays.nearest())
+        able = (node for node in reached if self.is_able(node) and is_allowed(node))
         near = list(islice(able, NEAREST_MAX))
         near = [
             node for node in near if self._cluster.directory.satellite(node) is not None
         ] or near
-        nodes = [node for node in (*near, *passes) if node in delays]
-        passes = {node: spans for node, spans in passes.items() if node in delays}
+        nodes = filter(is_in_reach, (*near, *passes))
+        rising = () if router.has_lasers else passes.keys() - stays.keys()
+        passes = {n: spans for n, spans in passes.items() if n in rising or is_in_reach(n)}
         return PlaceCoverage(passes, {node: delays[node] for node in nodes})
 
     def proximity(self, place: Place, now: Instant) -> Proximity | None:
@@ -170,6 +192,10 @@ class CoverageReader:
         if not self.is_able(node) or not self.is_pass_due(node, now):
             return False
         return not self._router.is_reachable(node, now, NO_WAIT)
+
+    def has_set(self, node: NodeId, now: Instant) -> bool:
+        """Return whether a satellite without lasers is out of contact as predicted."""
+        return not self._router.has_lasers and self._router.predicts_gap(node, now)
 
     def is_drained(self, node: NodeId | None) -> bool:
         """Return whether a node has announced that it is drained, or is about to have an outage."""

@@ -50,8 +50,6 @@ class Proximity:
 
     def best_sites(self, count: int, at: Instant) -> list[int]:
         """Return the sites to look up, best first, for `count` replicas that move at `at`."""
-        if not self.finder.is_search_due(at, self.now):
-            return []
         assert self.place.region is not None
         in_view = self.finder.survey(self._view, at)
         inside = self.cluster.geometry.sites_inside([self.place.region], in_view, [at])

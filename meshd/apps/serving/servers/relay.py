@@ -117,7 +117,7 @@ class Exchange:
         """Give up a silent replica: at once if another can start again, and else with patience."""
         client = self._client
         node = self.stream.node
-        if node not in client.liveness.silent:
+        if node not in client.liveness.silent and not client.is_behind_gap(node):
             self._heard_at = trio.current_time()
             return
         is_dead = client.context.node.membership.verdict(node) in ("gone", "left")
@@ -194,4 +194,5 @@ def _candidates(client: ModelClient) -> list[NodeId]:
     """Return the nodes that may take a new request now."""
     assert client.directory is not None
     now = client.context.clock.now()
-    return place_nodes(client.directory, client.delays, client.excluded, now)
+    away = {node for node, _ in client.directory.ready if client.is_behind_gap(node)}
+    return place_nodes(client.directory, client.delays, client.excluded | away, now)
