@@ -2,7 +2,7 @@
 
 from typing import TypeAlias
 
-from meshd.core.effects import Persist, ReadBlob, RunShard, StopShard
+from meshd.core.effects import Persist, ReadBlob, ReleaseBlob, RunShard, StopShard
 
 Row: TypeAlias = tuple[str, bytes | None]
 """A write to the key-value store, as (key, value). A value of None deletes the key."""
@@ -28,6 +28,29 @@ def split_commit[E](effects: list[E]) -> tuple[list[Row], list[E]]:
     """
     rows = [(effect.key, effect.value) for effect in effects if isinstance(effect, Persist)]
     return rows, [effect for effect in effects if not isinstance(effect, Persist)]
+
+
+def defer_releases[E](effects: list[E], pending: list[E]) -> list[E]:
+    """Move an event's releases of blobs behind its own commit, or else the latest pending one.
+
+    The rows on the disk may still need a blob that the node, which is ahead of them, does not. A
+    driver skips this while its disk is full, because releases make room.
+
+    Args:
+        pending: The effects that wait for that commit, to which the releases are appended.
+
+    Returns:
+        The other effects, in their order.
+    """
+    kinds = [type(effect) for effect in effects]
+    if ReleaseBlob not in kinds:
+        return effects
+    releases = [effect for effect in effects if type(effect) is ReleaseBlob]
+    others = [effect for effect in effects if type(effect) is not ReleaseBlob]
+    if Persist in kinds:
+        return others + releases
+    pending += releases
+    return others
 
 
 def worker_orders_first[E](effects: list[E]) -> list[E]:

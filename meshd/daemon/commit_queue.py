@@ -10,7 +10,7 @@ from meshd.core import (
     Persist,
     RowsRead,
 )
-from meshd.core.commits import Row, split_commit
+from meshd.core.commits import Row, defer_releases, split_commit
 from meshd.core.ports import StoreBlocked, StorePort
 from meshd.daemon.disk_watch import DiskWatch
 from meshd.daemon.node_ports import NodePorts
@@ -54,6 +54,7 @@ class CommitQueue:
         self._uncommitted: list[list[Effect]] = []
         self._uncommitted_bytes = 0
         self._to_commit = trio.Event()
+        self._is_disk_full = False
 
     @property
     def is_busy(self) -> bool:
@@ -72,6 +73,8 @@ class CommitQueue:
 
     def perform(self, effects: list[Effect]) -> None:
         """Perform effects in order up to the first `Persist`, and defer the rest to its commit."""
+        if self._uncommitted and not self._is_disk_full:
+            effects = defer_releases(effects, self._uncommitted[-1])
         for index, effect in enumerate(effects):
             if isinstance(effect, Persist):
                 self._uncommitted.append(effects[index:])
@@ -106,6 +109,7 @@ class CommitQueue:
                 flush_s = trio.current_time() - began_s
                 return await self._disk.time_commit(ports.store.commit(rows), flush_s)
             except StoreBlocked as error:
+                self._is_disk_full = error.code == "disk-full"
                 self._disk.on_refused(error)
             await trio.sleep(RETRY_COMMIT_S)
 
@@ -114,12 +118,14 @@ class CommitQueue:
         size = self._uncommitted_bytes
         waiting = self._uncommitted.copy()  # `read_rows` needs them until they are on disk.
         self._to_commit = trio.Event()
-        commits = [split_commit(effects) for effects in waiting]
-        await commit([row for rows, _ in commits for row in rows])
+        await commit([row for effects in waiting for row in split_commit(effects)[0]])
+        self._is_disk_full = False
         del self._uncommitted[: len(waiting)]
         self._uncommitted_bytes -= size
-        for _, behind in commits:
-            self.perform(behind)
+        for effects in waiting:  # Releases may have joined them during the commit.
+            for effect in effects:
+                if type(effect) is not Persist:
+                    self._perform_one(effect)
         self.done += len(waiting)
         self._on_committed()
 

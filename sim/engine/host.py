@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from meshd.core import Event, FrameReceived, StatementAccepted, TimerFired
+from meshd.core import Effect, Event, FrameReceived, StatementAccepted, TimerFired
 from meshd.network.membership.membership import PRESENCE_TTL_NS
 from meshd.node.node import Node, NodeConfig
 from meshd.orbits.contacts.plan import ContactPlan
@@ -123,6 +123,8 @@ class Disk:
     rows: dict[str, bytes] = field(default_factory=dict)
     unsynced: deque[Commit] = field(default_factory=deque)
     """Commits that have been issued but are not durable yet, oldest first."""
+    behind_latest: list[Effect] = field(default_factory=list)
+    """The effects that wait for the latest of `unsynced`."""
     startup_backlog: EventBacklog | None = None
     """Events held back until the first commit after a start is durable, or None after that."""
     failing: bool = False
@@ -136,6 +138,11 @@ class Disk:
     def hangs(self) -> bool:
         """Whether no write finishes at present."""
         return self.sickness is not None and self.sickness.hangs
+
+    @property
+    def is_full(self) -> bool:
+        """Whether commits are refused for lack of space."""
+        return self.sickness is not None and "full" in self.sickness.faults
 
     def back_up(self) -> None:
         """Save a copy of the current rows, which a rollback fault can restore."""

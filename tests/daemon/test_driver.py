@@ -149,6 +149,25 @@ async def test_all_rows_of_an_event_are_in_one_commit() -> None:
     ]
 
 
+async def test_a_release_waits_for_the_rows_of_earlier_events() -> None:
+    stub = Stub()
+    ports = ports_of(stub)
+    cid = ports.blobs.hold(b"the input of a job whose end is not stored yet")
+    driver = new_driver()
+    stub.gate.set()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(driver.run, ports)
+        stub.gate = trio.Event()
+        driver.effects.perform([Persist("job", None)])
+        await trio.testing.wait_all_tasks_blocked()
+        driver.effects.perform([ReleaseBlob(cid)])
+        await trio.testing.wait_all_tasks_blocked(0.1)
+        assert ports.blobs.size(cid) is not None
+        stub.gate.set()
+        await until(lambda: ports.blobs.size(cid) is None)
+        nursery.cancel_scope.cancel()
+
+
 @pytest.mark.parametrize("is_wanted_again", [False, True])
 async def test_a_release_that_waits_for_a_commit_yields_to_a_later_claim(is_wanted_again) -> None:
     stub = Stub()
