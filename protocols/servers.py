@@ -18,7 +18,9 @@ from msgspec import Meta
 from protocols.jobspec import JobSpec
 
 HttpPort: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
-HealthPath: TypeAlias = Annotated[str, Meta(max_length=256, pattern=r"\A/[!-~]*\Z")]
+HealthPath: TypeAlias = Annotated[
+    str, Meta(max_length=256, pattern=r"\A/[!-~]*\Z", description="a path such as /health")
+]
 StartTimeout: TypeAlias = Annotated[float, Meta(gt=0, le=86_400)]
 Concurrency: TypeAlias = Annotated[int, Meta(ge=1, le=1_024)]
 

@@ -336,7 +336,7 @@ def _blaming_server(model: str) -> Iterator[None]:
     """Explain an answer of a user's server that does not follow OpenAI's protocol."""
     try:
         yield
-    except (MeshError, *MALFORMED) as error:
+    except (MeshError, LookupError, TypeError, *MALFORMED) as error:
         if isinstance(error, MeshError) and error.code not in ("bad-answer", "daemon-gone"):
             raise
         message = f"{model} gave no whole answer to OpenAI's POST /v1/chat/completions"

@@ -17,11 +17,13 @@ from meshd.cli.job_options import with_option_groups
 from meshd.cli.model import log_lines, rollback_text
 from meshd.cli.output import Home, Json, format_bytes, print_fields
 from meshd.cli.project_tables import ProjectFolder, describe
+from meshd.cli.resident_report import warn_of_kept_secrets
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, served_path
 from meshd.client.models import check_model, order_model
 from meshd.client.options.completion import complete_model
 from meshd.client.options.model import ModelOptions
+from meshd.client.options.resident import read_secrets
 from meshd.client.project.described import DescribedWork
 from meshd.client.project.file import has_table, lacking_table
 from meshd.client.project.model_item import is_server, packaged
@@ -118,8 +120,9 @@ def serve(
         else:
             typed = replace(typed, name=_default_name(words[0]))
     work = _described(context, typed, project)
-    with work.naming_keys():
-        check_model(client, work.name, work.options, work.folder)
+    if not is_server(work):  # Only its own request tells which nodes may host a server.
+        with work.naming_keys():
+            check_model(client, work.name, work.options, work.folder)
     answer = _order(client, work, work.project, is_update=False, dry_run=False)
     _report(client, _wait_or_stop(client, answer) if wait else answer, json)
 
@@ -152,6 +155,7 @@ def update(
     how = {"is_update": True, "dry_run": dry_run, "retry": retry}
     work = _described(context, _typed(context, old["name"], words or [], options), project)
     answer = _order(client, work, work.project or old.get("project", ""), **how)
+    warn_of_kept_secrets(read_secrets(work.options.server.secret))
     changes = answer["changes"]
     if not json:
         print_line(*changes or ["nothing changes"])
@@ -175,7 +179,7 @@ def _typed(
     """Return a model as it was typed. Its words are a command if they follow a double dash."""
     is_command = bool(words) and words == context.meta["after_dashes"]
     if len(words) > 1 and not is_command:
-        advice = "a server has only its command, after a double dash, and --name and --file"
+        advice = "a server's command follows a double dash, and its files are sent with --file"
         raise InputError("usage", f"give one model, not {words[0]!r} and {words[1]!r}; {advice}")
     return DescribedWork(name, words, options, is_command=is_command)
 

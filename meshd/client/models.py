@@ -141,12 +141,12 @@ def package_model(
     if path.is_file() and path.suffix in (".safetensors", ".json"):
         raise InputError("bad-model", f"for a language model, give its folder: {path.parent}")
     if path.is_file() or (path.suffix == ".onnx" and not path.is_dir()):
-        refuse_language_options(stages, bits, context)
+        _refuse_language_options(stages, bits, context)
         package = package_onnx(path)
     elif _is_embedding_model(folder := path if path.is_dir() else _download(model, check)):
         from meshd.apps.serving.models.embedding import package_embedding_model
 
-        refuse_language_options(stages, bits, context)
+        _refuse_language_options(stages, bits, context)
         with working("adding its pooling"):
             package = package_embedding_model(folder, scratch)
     else:
@@ -162,8 +162,7 @@ def package_model(
     return package
 
 
-def refuse_language_options(*options: object) -> None:
-    """Raise "usage" if `--split`, `--bits` or `--context`, whose values are given, is set."""
+def _refuse_language_options(*options: object) -> None:
     if any(options):
         raise InputError(
             "usage", keyed(t"<--split>, <--bits> and <--context> are for language models")

@@ -10,7 +10,7 @@ from meshd.apps.serving.models.package import ModelPackage
 from meshd.base.intake.documents import ParsedDocument
 from meshd.base.intake.key_faults import shape_faults
 from meshd.client.connection import Client
-from meshd.client.models import BuiltModel, refuse_language_options
+from meshd.client.models import BuiltModel
 from meshd.client.options.groups import arguments_of, keys_of
 from meshd.client.options.model import ModelOptions
 from meshd.client.options.program import job_keys, program_keys
@@ -20,6 +20,7 @@ from meshd.client.resident_project import ResidentProject
 from meshd.host.jobfiles.build import BuiltJob
 from meshd.host.jobfiles.default_memory import with_default_memory
 from protocols.errors import InputError
+from protocols.faults import keyed
 from protocols.servers import ServerSettings
 
 FILE_COPIES = 2
@@ -38,7 +39,9 @@ def build_server(
         InputError: If an option is invalid or does not apply, or as `build_resident` does.
     """
     options = work.options
-    refuse_language_options(options.stages, options.bits, options.context_tokens)
+    if options.stages or options.bits or options.context_tokens:
+        message = t"<--split>, <--bits> and <--context> are not for a server; use its own options"
+        raise InputError("usage", keyed(message))
     job_keys(options.server.container)  # It refuses options that conflict.
     settings = keys_of(options).get("settings", {})
     if faults := list(shape_faults({"settings": settings}, _Checked)):

@@ -15,7 +15,7 @@ from meshd.scheduler.placement.constraints import PlacementConstraints
 from meshd.scheduler.placement.job_keys import JOB_KEYS, KeyRow, needed_features
 from protocols.errors import MeshError, message_parts
 from protocols.features import V12
-from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
+from protocols.jobspec import JobSpec, Limits, ResidentSpec, ShardSpec, StageSpec
 from protocols.types import MINUTE, SECOND
 from sim import Simulation
 from tests.scheduler.jobs.guarded_jobs import full_mesh, spec_of, submit
@@ -93,6 +93,13 @@ def test_a_key_counts_in_any_stage_and_in_any_shard(new_key, monkeypatch):
     }
     shards = (ShardSpec(), ShardSpec(expected_bytes=0))
     assert [*needed_features(replace(plain, shards=shards))] == ["other"]
+
+
+@pytest.mark.parametrize(("program", "features"), [("python", []), ("uvicorn", [V12])])
+def test_an_old_node_gives_requirements_only_to_python(program, features):
+    shards = (ShardSpec(command=(program,)),)
+    spec = JobSpec("x", "command", shards, resident=ResidentSpec(), environments={"any": ()})
+    assert [*needed_features(spec)] == features
 
 
 @pytest.mark.parametrize(("limits", "nodes"), [(NEW, "ac"), (Limits(), "abc")])
