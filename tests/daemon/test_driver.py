@@ -152,12 +152,12 @@ async def test_all_rows_of_an_event_are_in_one_commit() -> None:
 async def test_a_release_waits_for_the_rows_of_earlier_events() -> None:
     stub = Stub()
     ports = ports_of(stub)
-    cid = ports.blobs.hold(b"the input of a job whose end is not stored yet")
     driver = new_driver()
     stub.gate.set()
     async with trio.open_nursery() as nursery:
         await nursery.start(driver.run, ports)
         stub.gate = trio.Event()
+        cid = ports.blobs.hold(b"the input of a job whose end is not stored yet")
         driver.effects.perform([Persist("job", None)])
         await trio.testing.wait_all_tasks_blocked()
         driver.effects.perform([ReleaseBlob(cid)])
