@@ -41,6 +41,8 @@ class OpenModel(_Call, frozen=True):
     """The accelerator on which the model must run, or "any" for the best of `accelerators`."""
     gpus: GpuDemand = GpuDemand()
     """The GPUs that the worker has. If there are any, the model must run on one."""
+    threads: int = 1
+    """Maximum number of threads with which a stage of a chat model computes."""
 
 
 class RunFrames(_Call, frozen=True):

@@ -1,5 +1,6 @@
 """Run the requests of a replica of an ONNX model or a language model, in a model worker."""
 
+import os
 from collections import deque
 from typing import NamedTuple, TypeAlias
 
@@ -27,6 +28,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.host.adapters.timeouts import real_now
 from meshd.host.jobfiles.onnx_weights import WEIGHTS_FILE
 from meshd.host.workers.accelerators import serving_accelerators, usable_accelerators
+from meshd.host.workers.child.process_tree import cpu_times
 from protocols.bounds import TEXT_MAX
 from protocols.errors import MeshError
 from protocols.features import accelerators_in
@@ -42,7 +44,7 @@ from protocols.serve import (
     SampledToken,
     Step,
 )
-from protocols.types import MILLISECOND, Duration, Instant, NodeId
+from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 QUEUED_MAX = 1_024
 """Maximum number of requests queued at one replica. Further ones are rejected as "replica-busy"."""
@@ -58,6 +60,9 @@ BATCH_BYTES_MAX = 16 << 20
 
 EMBEDDING_BATCH_NS = 30 * MILLISECOND
 """Time for which a batch of texts is sized, because a new request has to wait for its end."""
+
+THREADS_MAX = 8
+"""Maximum number of threads of a language model's replica, which has one for each slot."""
 
 COPY_TOKENS = 4
 """Number of tokens after which a stage copies its new KV cache rows to its standby.
@@ -119,9 +124,21 @@ class LoadedPart(HostedReplica):
         self._batches: bool | None = None
         self._busy_ns = 0
         self._busy_since: Instant | None = None
+        self._threaded_pid: int | None = None
+        """The id of the worker's process, if that may have several threads."""
+        self._cpu_ns = 0
 
     @property
     def computed_ns(self) -> Duration:
+        """The CPU time of a worker with several threads, or else the time spent on requests."""
+        if (pid := self._threaded_pid) is None:
+            return self._worked_ns
+        seconds = (cpu_times([pid]) or {}).get(pid, 0.0)  # An ended worker keeps its last figure.
+        self._cpu_ns = max(self._cpu_ns, round(seconds * SECOND))
+        return self._cpu_ns
+
+    @property
+    def _worked_ns(self) -> Duration:
         """The total time that the replica has spent on requests, including the current one."""
         return self._busy_ns + (0 if self._busy_since is None else real_now() - self._busy_since)
 
@@ -143,6 +160,10 @@ class LoadedPart(HostedReplica):
             call = OpenModel(
                 spec.kind, path, spec.memory_bytes, spec.context, offered, takes_tokens
             )
+            if spec.kind == "chat" and self._context.laboratory.open_model_worker is None:
+                threads = min(self._context.config.slots, os.process_cpu_count() or 1, THREADS_MAX)
+                call = replace(call, threads=threads)
+                self._threaded_pid = worker.pid if threads > 1 else None
             await worker.ask(replace(call, accelerator=self._accelerator, gpus=self.demand))
             self.state = "ready"
             self.report()
@@ -159,7 +180,7 @@ class LoadedPart(HostedReplica):
     def report(self) -> None:
         """Send the replica's state and utilisation to its controller, and free idle KV caches."""
         now = real_now()
-        state = replace(self._status(self.computed_ns, now), batches=self._batches)
+        state = replace(self._status(self._worked_ns, now), batches=self._batches)
         self._messenger.send(self.controller, state)
         for session in self._forwarded.pending_sessions():
             self._caches.touch(session, now)

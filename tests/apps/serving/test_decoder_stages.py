@@ -14,12 +14,13 @@ import onnx
 import pytest
 from safetensors.numpy import load_file, save_file
 from scipy.stats import chisquare
-from tiny_decoders import LAYERS, LLAMA3_ROPE, reference_logits, write_decoder
+from tiny_decoders import HEAD, HEADS, LAYERS, LLAMA3_ROPE, reference_logits, write_decoder
 
 from meshd.apps.serving.model_calls import OpenModel, Reply, RunStep, Vocabulary, WriteRows
 from meshd.apps.serving.models.checkpoint import Checkpoint
 from meshd.apps.serving.models.package import package_decoder
 from meshd.apps.serving.models.stage_graph import StageGraph
+from meshd.apps.serving.replicas import THREADS_MAX
 from meshd.apps.serving.worker import decoder_stage
 from meshd.apps.serving.worker.chat_text import ChatText
 from meshd.apps.serving.worker.decoder_stage import DecoderStage, sample_token
@@ -94,6 +95,33 @@ def test_a_standby_continues_with_bit_identical_results(bits: int, tmp_path: Pat
     for wrong in (lambda: step(standby, 60, 70), lambda: step(standby, 32, 33, b"odd")):
         with pytest.raises(MeshError):
             wrong()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bits", [32, 8, 4])
+def test_nodes_with_different_numbers_of_cores_compute_the_same_bits(
+    bits: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    context = 8_192  # onnxruntime divides only a long cache among its threads.
+    folder = write_decoder(tmp_path / "m", max_position_embeddings=context)
+    package_decoder(folder, tmp_path, stages=3, bits=bits, context=context)
+    (tmp_path / "stage-0.data").rename(tmp_path / WEIGHTS_FILE)
+    monkeypatch.setattr(limits, "memory", nullcontext)
+    rows = np.random.default_rng(3).standard_normal((2, 2, 8_000, HEAD), np.float32).tobytes()
+    results = set()
+    used = []
+    for threads in (1, 3, THREADS_MAX):
+        host = _ModelHost()
+        path = str(tmp_path / "stage-0.onnx")
+        assert not host.answer(OpenModel("chat", path, 1 << 40, context, threads=threads)).code
+        assert host.answer(WriteRows(1, 0, rows)).row_count == 8_000
+        data = np.array(TOKENS).tobytes()
+        prompt = host.answer(RunStep(1, 8_000, len(TOKENS), data, None, None))
+        token = host.answer(RunStep(1, 8_000 + len(TOKENS), 1, data[:8], None, None))
+        assert prompt.data and token.data
+        results.add((prompt.data, token.data))
+        used.append(host._model._session.get_session_options().intra_op_num_threads)
+    assert (len(results), used) == (1, [1, 3, HEADS])
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits a worker's allocations")

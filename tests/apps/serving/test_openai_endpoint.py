@@ -1,12 +1,14 @@
 """OpenAI's package uses choices, completions, tools, schemas and the queue on real daemons."""
 
 import json
+import os
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
 import openai
+import psutil
 import pydantic
 import pytest
 from byte_decoder import END, write_byte_decoder
@@ -16,8 +18,10 @@ from meshd.apps.serving.model_calls import EncodeText
 from meshd.apps.serving.models.package import package_decoder
 from meshd.apps.serving.schema import EndpointRequest
 from meshd.daemon.daemon import Daemon
+from meshd.host.config import Config
+from protocols.types import SECOND
 from tests.apps.serving.serving_daemons import in_thread, serve, star, status_of
-from tests.daemon.conftest import until
+from tests.daemon.conftest import open_daemons, until
 
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:deprecated")]
 
@@ -165,3 +169,22 @@ async def test_a_prompt_token_that_the_model_lacks_is_refused_by_name(tmp_path: 
         assert (await in_thread(partial(complete, prompt=[last]))).usage.prompt_tokens == 1
         with pytest.raises(openai.BadRequestError, match=f"token {last + 1}, .* 0 to {last};"):
             await in_thread(partial(complete, prompt=[97, last + 1]))
+
+
+@pytest.mark.extended
+@pytest.mark.skipif(os.process_cpu_count() == 1, reason="a replica would have only one thread")
+async def test_a_replica_with_two_slots_counts_its_cpu_time_in_the_load(tmp_path: Path) -> None:
+    folder = write_byte_decoder(tmp_path / "tiny")
+    async with open_daemons(Config(), tmp_path) as fleet:
+        host = await fleet.start("host", Config(name="host", slots=2))
+        await serve(host, package_decoder(folder, tmp_path, stages=1, bits=32), "tiny")
+        await in_thread(partial(said, await client_of(host)))
+        (replica,) = host.api.models.serving.host._running
+        worker = psutil.Process(replica._threaded_pid)
+        assert "meshd.apps.serving.worker.main" in " ".join(worker.cmdline())
+        assert not worker.children()  # Their CPU time would not count.
+        spent_s = sum(worker.cpu_times()[:2])
+        assert 0 < spent_s <= (counted_ns := replica.computed_ns) / SECOND
+        replica.lease.cancel()
+        await until(lambda: not worker.is_running())
+        assert replica.computed_ns >= counted_ns

@@ -36,6 +36,9 @@ from protocols.jobspec import CPU
 if TYPE_CHECKING:
     from meshd.apps.serving.worker.conversation import Conversation
 
+_STACK_BYTES = 8 << 20
+"""The usual size of a thread's stack, which Linux counts in a worker's memory limit."""
+
 
 class _ModelHost:
     """The state of a model worker: its loaded model and its memory limit."""
@@ -123,9 +126,13 @@ class _ModelHost:
         choices = choose_accelerators(call.accelerator, offered)
         if call.gpus.gpus:
             choices = tuple(each for each in choices if each in GPU_ACCELERATORS) or ("cuda",)
+        if call.threads > 1:  # The import must not count in the model's memory limit.
+            from meshd.apps.serving.worker.stage_threads import exact_threads
         if choices == (CPU,):  # GPU drivers map far more than they use, so they get no rlimit
-            self._limits.enter_context(limits.memory(call.memory_bytes))
-        session = first_session(path, choices)
+            stacks = (call.threads - 1) * _STACK_BYTES
+            self._limits.enter_context(limits.memory(call.memory_bytes + stacks))
+        threads = exact_threads(path, call.threads) if call.threads > 1 else 1
+        session = first_session(path, choices, threads)
         if call.kind == "onnx":
             self._model = FrameModel(session)
             warm_up(session, takes_tokens=call.takes_tokens)
