@@ -602,6 +602,9 @@ class Release(LastFieldOptional, frozen=True, tag="release"):
     The codes "job-ended", "cancelled" and "deadline" mean that the whole job has ended, so the
     holder also discards the other shards that it has of that job from that coordinator. The
     coordinator still releases each of them.
+
+    The code "warm-job-ended" follows those for a job with an initializer, and goes to every node
+    that has run one of its shards. That node ends the processes that it has kept for the job.
     """
 
     job: Job_

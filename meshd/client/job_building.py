@@ -21,7 +21,7 @@ _log = logging.getLogger("meshd")
 def build_job(client: Client, job: Job | Path, folder: Path | None, split: int) -> BuiltJob:
     """Validate a job or job file, log its warnings, and build its specification and blobs."""
     if isinstance(job, Job):
-        if job.function is not None or job.items is not None or job.requirements:
+        if job.has_function_keys or job.requirements:
             return _build_python_job(client, job, folder and Path(folder), split)
         document = ParsedDocument(replace(job, requirements=()).to_document())
         written = check_job(document, Path(folder or Path.cwd()), "the job", "job")
@@ -46,7 +46,7 @@ def _build_python_job(client: Client, job: Job, given: Path | None, split: int) 
         raise InputError("bad-job-file", "'image' brings its own packages: remove 'requirements'")
     if job.requirements:
         client.machine.require_installation("requirements")
-    is_pickled = job.function is not None or job.items is not None
+    is_pickled = job.has_function_keys
     if is_pickled:
         built = build_function_job(job, folder, client.machine.hash_seed)
     elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):

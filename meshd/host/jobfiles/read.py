@@ -250,7 +250,7 @@ def _setting_faults(job: Job, known: Container[KeyPath]) -> Iterator[KeyFault]:
 
 def _python_faults(data: dict[str, Any]) -> Iterator[KeyFault]:
     """Yield an error for each key that only a `Job` in a Python program can have."""
-    for key in ("function", "items", "requirements"):
+    for key in ("function", "items", "initializer", "initargs", "requirements"):
         if key in data:
             message = f"{key!r} is only for a Job in Python; run a script with `meshd run SCRIPT`"
             yield KeyFault((key,), message)

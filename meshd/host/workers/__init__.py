@@ -6,6 +6,7 @@ Read `pool.py` first, then `pipe.py` and `child/main.py`.
 |-----------------------|---------------------------------------------------------------|
 | `pool.py`             | assigns shards to workers and kills runs that take too long   |
 | `process.py`          | starts, monitors and kills one worker process                 |
+| `warm_workers.py`     | keeps a job's initialized process between its batches         |
 | `compiled_modules.py` | compiles WebAssembly once for a node, and caches it           |
 | `node_images.py`      | unpacks a command's container image, and caches it            |
 | `pipe.py`             | defines the messages between the pool and a worker            |

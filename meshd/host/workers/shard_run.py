@@ -38,6 +38,7 @@ from meshd.host.workers.process import WorkerProcess
 from meshd.host.workers.pythons import NodePythons
 from meshd.host.workers.run_blobs import RunBlobs, program_of
 from meshd.host.workers.stderr_log import STDERR_BYTES_MAX, StderrLog
+from meshd.host.workers.warm_workers import WarmWorker
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
 from protocols.fixed_texts import tail_heading
@@ -112,6 +113,8 @@ class ShardRun:
     """The most that a model or a module was seen to hold, or UNSET before its first sample."""
     loan: DeviceLoan | None = None
     """The loan of the run's GPUs, once they have passed their check."""
+    warm_worker: WarmWorker | None = None
+    """The worker that outlasts this batch, if its job has an initializer."""
 
     def tail(self) -> str:
         """Post the program's new log output, and return the ends of what remains unposted."""
@@ -131,7 +134,7 @@ class ShardRun:
         if not self.shard.gpus or self.shard.kind == "wasm":  # A module cannot reach a GPU.
             worker.gpus = ()
             return await attempt()
-        warm = worker if self.shard.kind == "onnx" else None
+        warm = worker if self.shard.kind == "onnx" else self.warm_worker
         try:
             async with self.gpus.lend(self.shard.gpus, warm) as self.loan:
                 self.loan.give_to(worker, lambda: self.scope.cancel())
@@ -252,6 +255,8 @@ class ShardRun:
                     self._log(command.note)
             if self._interruption:
                 return self.ended(*self._interruption)
+            if self.warm_worker is not None:
+                await self.warm_worker.hold(in_use.pop_all())
             await worker.send(task._replace(shard=command.shard), command.exposed, command.image)
             return await self._watch(worker)
 

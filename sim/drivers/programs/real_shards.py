@@ -262,6 +262,7 @@ def _for_worker(shard: RunShard) -> RunShard:
         checkpoint_ns=0,
         given_options=options,
         gpus=msgspec.UNSET,
+        warm=msgspec.UNSET,  # Real time would decide which batches share a process.
     )
 
 

@@ -1,4 +1,4 @@
-"""Runs one shard of a `Job(function=..., items=...)`: applies the function to a batch of items."""
+"""Runs shards of a `Job(function=..., items=...)`: applies the function to batches of items."""
 
 import io
 import os
@@ -6,9 +6,9 @@ import pickle
 import reprlib
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from .environment import GUARD, EnvironmentRules
 from .frames import PLAIN_TYPES
@@ -84,7 +84,12 @@ def _watch(lookups: Lookups, strays: StrayFiles) -> None:
 
 
 def main(function_pickle: bytes, settings_pickle: bytes, modules: dict[str, ModuleReply]) -> None:
-    """Read the batch from the shard's input, and write its results to `out/result`."""
+    """Read the batch from the shard's input, and write its results to `out/result`.
+
+    With an initializer, which an argument announces, go on with the batches that the node sends.
+    """
+    has_initializer = len(sys.argv) > 1
+    del sys.argv[1:]  # The user's code may parse its arguments.
     result = Path("out", "result").absolute()
     os.dup2(2, 1)  # What the function prints belongs in the job's log.
     items = Path("in", "0").read_bytes()
@@ -96,12 +101,40 @@ def main(function_pickle: bytes, settings_pickle: bytes, modules: dict[str, Modu
     _watch(lookups, strays)
     SCRIPT.install()
     _inherit(importer, *unpickle(settings_pickle))
-    values = _apply(SCRIPT.loads(function_pickle, unpickle), SCRIPT.loads(items, unpickle))
-    found = sorted(map(tuple, lookups.take()))
-    for name, inode in strays.take():
-        if inode is None:
-            sys.exit(stray_message(name, "save it below out/"))
-    _write(result, values, found)
+    function = SCRIPT.loads(function_pickle, unpickle)
+    batches: Iterable[bytes] = [items]
+    common = lookups.take()  # Every result depends on these, and may be reused alone.
+    if has_initializer:
+        from .next_batch import read_batches, take_channel
+
+        batches = read_batches(items, take_channel(), result.parent)
+        function, initializer, arguments = function
+        _initialize(initializer, arguments)
+        common += lookups.take()
+        strays.take()  # What the initializer saves is for the function, and is no result.
+    for batch in batches:
+        lookups.take()  # Between two batches, only this program has looked at files.
+        values = _apply(function, SCRIPT.loads(batch, unpickle))
+        found = sorted(map(tuple, {*common, *lookups.take()}))
+        for name, inode in strays.take():
+            if inode is None:
+                sys.exit(stray_message(name, "save it below out/"))
+        _write(result, values, found)
+
+
+def _initialize(initializer: Callable[..., object], arguments: tuple[Any, ...]) -> None:
+    """Run the initializer, whose variables no batch's items may reset, or end the shard."""
+    try:
+        initializer(*arguments)
+    except BaseException as error:  # noqa: BLE001 (even sys.exit(0) must fail the shard)
+        _fail(error, "the job's initializer failed, so the function was not called")
+    SCRIPT.own_all()
+
+
+def _fail(error: BaseException, message: str) -> NoReturn:
+    sys.stdout.flush()
+    traceback.print_exception(type(error), error, error.__traceback__)
+    sys.exit(message)
 
 
 def _apply(function: Callable[[Any], Any], items: list[Any]) -> list[Any]:
@@ -112,12 +145,10 @@ def _apply(function: Callable[[Any], Any], items: list[Any]) -> list[Any]:
             value = function(item)
             values.append(value if type(value) in PLAIN_TYPES else _Snapshot(value))
         except BaseException as error:  # noqa: BLE001 (even sys.exit(0) must fail the shard)
-            sys.stdout.flush()
-            traceback.print_exception(type(error), error, error.__traceback__)
             brief = reprlib.Repr()
             brief.maxstring = 200
             brief.maxother = 200
-            sys.exit(f"the function failed on item {index} of its batch: {brief.repr(item)}")
+            _fail(error, f"the function failed on item {index} of its batch: {brief.repr(item)}")
     return values
 
 

@@ -61,10 +61,12 @@ class OutputCapture:
         """The file that is stdout and its inotify watch, unless stdout is a pipe."""
         self._counts: Counter[int] = Counter()
         """The number of inotify events of each kind."""
+        self._errors: BinaryIO
 
     def open(self, stdout: Path, stderr: Path, *, is_piped: bool) -> tuple[int, int]:
         """Create both files, and return the descriptors to give to the command."""
         output, errors = (self._cleanup.enter_context(path.open("wb")) for path in (stdout, stderr))
+        self._errors = errors
         if sys.platform != "linux":  # Other systems do duplicate the descriptor.
             return output.fileno(), errors.fileno()
         is_file = not is_piped and self._watch(output)
@@ -79,6 +81,10 @@ class OutputCapture:
                 for _ in range(_READS):
                     file.write(os.read(pipe, _READ_BYTES))
             file.flush()
+
+    def rewind(self) -> None:
+        """Write further stderr to the start of its file, which the pool empties for each batch."""
+        self._errors.seek(0)
 
     def check(self) -> None:
         """Check the stdout of a command whose processes have all ended, after a last `drain`.

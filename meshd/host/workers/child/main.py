@@ -38,6 +38,7 @@ from meshd.host.workers.child.program_error import ProgramError
 from meshd.host.workers.child.run_folder import PASSED_FOLDER, RUN_FOLDER, RunFolder
 from meshd.host.workers.child.shard_blobs import ShardBlobs
 from meshd.host.workers.child.staging import run_staged
+from meshd.host.workers.child.warm_command import WarmCommand
 from meshd.host.workers.child.watch import FileWatch, ResidentFileWatch
 from meshd.host.workers.pipe import (
     BATCH_END,
@@ -164,6 +165,7 @@ class Worker:
         self._control = control or command.Control(lambda _port: None)
         self._run_folder = RunFolder(scratch / RUN_FOLDER)
         self._files = files
+        self._warm = WarmCommand(self._run_folder, self._control)
         self.kept: KeptFiles | None = None
         """The job's files that the latest run has left in place for the next one, if any."""
 
@@ -211,12 +213,7 @@ class Worker:
         begun = time.perf_counter_ns()
         self._control.peak_bytes = None
         try:
-            if shard.kind == "onnx":
-                finished = self._run_model(assignment, blobs)
-            elif assignment.resident is not None:
-                finished = self._run_resident(assignment, blobs, output)
-            else:
-                finished = self._run_program(assignment, blobs, output)
+            finished = self._run_by_kind(assignment, blobs, output)
             size = output.stat().st_size
             data = None
             if assignment.inline and size <= min(PUSHED_BYTES_MAX, shard.output_bytes_max):
@@ -240,8 +237,22 @@ class Worker:
         finished = replace(finished, wall_ns=time.perf_counter_ns() - begun)
         if self.kept and not (finished.code == "ok" and self.kept.look_unchanged()):
             self.kept = None
-        self._run_folder.clear(self.kept.tops if self.kept else ())
+        if not shard.warm:  # Its process may still live there.
+            self._run_folder.clear(self.kept.tops if self.kept else ())
         return finished
+
+    def _run_by_kind(
+        self, assignment: Assignment, blobs: ShardBlobs, output: Path
+    ) -> ShardFinished:
+        shard = assignment.shard
+        if shard.kind == "onnx":
+            return self._run_model(assignment, blobs)
+        if assignment.resident is not None:
+            return self._run_resident(assignment, blobs, output)
+        if shard.warm:
+            is_urgent = self._warm.run(assignment, blobs, output)
+            return ShardFinished(shard.run, "ok", urgent=is_urgent or UNSET)
+        return self._run_program(assignment, blobs, output)
 
     def _run_model(self, assignment: Assignment, blobs: ShardBlobs) -> ShardFinished:
         from meshd.host.workers.child.onnx import choose_accelerators

@@ -25,6 +25,7 @@ from meshd.host.workers.gpus.readings import (
     memory_fault,
 )
 from meshd.host.workers.process import WorkerProcess
+from meshd.host.workers.warm_workers import WarmWorker
 from protocols.errors import MeshError
 from protocols.gpus import GPUS_MAX
 
@@ -89,7 +90,7 @@ class GpuState:
     """The latest count of uncorrected errors."""
     loans: list[DeviceLoan] = field(default_factory=list)
     warm: dict[WorkerProcess, tuple[GpuGrant, float]] = field(default_factory=dict)
-    """The idle workers for ONNX, each with its last grant and the time at which it is ended."""
+    """The idle workers that have a model here, each with its last grant and the time of its end."""
     wakeup: trio.CancelScope = field(default_factory=trio.CancelScope)
     """The scope of the pause before the next periodic reading."""
 
@@ -140,12 +141,16 @@ class DeviceLender:
         self.post(GpuProbed(device, state.fault))
 
     def take_warm(self, grant: GpuGrant) -> WorkerProcess | None:
-        """Remove and return an idle worker for ONNX that has had the same grant, if any."""
-        warm = self.states[grant.devices[0]].warm
-        worker = next((each for each, (had, _) in warm.items() if had == grant), None)
-        if worker is not None:
-            del warm[worker]
-        return worker
+        """Return an idle worker for ONNX that has had the same grant, to pass to `lend` at once."""
+        for worker, (had, _) in self.states[grant.devices[0]].warm.items():
+            if had == grant and worker.alive and not isinstance(worker, WarmWorker):
+                return worker
+        return None
+
+    def forget_warm(self, worker: WorkerProcess) -> None:
+        """Stop counting a worker as idle on its GPUs, because it runs again or has ended."""
+        for state in self.states:
+            state.warm.pop(worker, None)
 
     @asynccontextmanager
     async def lend(
@@ -158,8 +163,8 @@ class DeviceLender:
         then, no result of the block counts.
 
         Args:
-            warm: The block's worker for ONNX, which may outlive it. The lender ends that worker
-                before other work gets its GPU, unless `take_warm` has returned it.
+            warm: The block's worker, if it may outlive the block with a model on the GPUs. The
+                lender ends that worker before a new process gets one of them.
 
         Raises:
             MeshError: "gpu-shortage" if a GPU is faulty before the block.
@@ -170,14 +175,17 @@ class DeviceLender:
         states = [self.states[device] for device in grant.devices]
         loan = DeviceLoan(grant, tuple(state.gpu for state in states))
         loan.is_in_use = warm is not None and warm.alive
+        if warm is not None:
+            self.forget_warm(warm)
         try:
             await self._begin(loan, states)
             yield loan
             loan.is_in_use = warm is not None and warm.alive
             loan.on_failure = lambda: None
             await self._check(grant.devices)
-            if warm and warm.alive and self._is_open and not loan.failure and len(states) == 1:
-                states[0].warm[warm] = (grant, trio.current_time() + WARM_S)
+            if warm and warm.alive and self._is_open and not loan.failure:
+                for state in states:
+                    state.warm[warm] = (grant, trio.current_time() + WARM_S)
                 warm = None
         finally:
             if warm is not None:
@@ -211,7 +219,8 @@ class DeviceLender:
         grant = loan.grant
         for state in states:
             state.loans.append(loan)
-        await self._end_warm(grant.devices)
+        if not loan.is_in_use:  # A worker that is there already has its part beside the others.
+            await self._end_warm(grant.devices)
         await self._check(grant.devices)
         if loan.failure is not None:
             raise loan.failure
@@ -256,7 +265,9 @@ class DeviceLender:
     async def _end_warm(self, devices: Collection[int]) -> None:
         for device in devices:
             while warm := self.states[device].warm:
-                await warm.popitem()[0].kill()
+                worker = next(iter(warm))
+                await worker.kill()  # It stays listed meanwhile, so that other loans wait too.
+                self.forget_warm(worker)
 
 
 def _measure(loan: DeviceLoan, device: int, reading: GpuReading) -> None:

@@ -107,6 +107,7 @@ from protocols.job import (
 from protocols.packet_labels import PacketLabel
 from protocols.removal import Requester
 from protocols.types import SECOND, Instant, JobId, NodeId
+from protocols.warm import WARM_COMMAND
 
 JOBS_MAX = 10_000
 """Maximum number of running jobs that one node coordinates at a time."""
@@ -810,6 +811,8 @@ class JobCoordinator:
         code = row.code if row.code in JOB_END_CODES else JOB_ENDED
         for shard, _ in job.rows_held():
             effects += self._grants.release(job, shard, code, now)
+        if row.spec.shards[0].command == WARM_COMMAND:
+            effects += self._grants.end_warm_processes(job, now)
         self.broker.cancel(job.name)
         self.queue.remove(job, now)
         self._blobs.release(job)

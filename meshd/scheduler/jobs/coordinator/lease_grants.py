@@ -41,6 +41,7 @@ from meshd.scheduler.jobs.job_ids import is_task
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_SHARD_NS, RESTING_LEASE_NS
+from meshd.scheduler.jobs.warm_jobs import end_notices
 from meshd.scheduler.placement import holders
 from meshd.scheduler.placement.constraints import (
     PlacementConstraints,
@@ -664,6 +665,11 @@ class LeaseGrants:
             return []
         sent = self.messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)
         return [sent, *self._end_lease(job, shard, row.holder, code, now)]
+
+    def end_warm_processes(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Tell the nodes that have run batches of a job with an initializer that it has ended."""
+        notices = end_notices(job.name, job.shards) if job.split is None else {}
+        return [self.messenger.send(node, notice, now) for node, notice in notices.items()]
 
     def release_batch(self, job: ActiveJob, shards: Iterable[int], now: Instant) -> list[Effect]:
         """Release shards that are about to be marked as delivered, in few messages per holder."""

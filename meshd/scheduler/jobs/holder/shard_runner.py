@@ -64,6 +64,7 @@ from meshd.scheduler.jobs.holder.timeliness import (
 )
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.timing import BATCH_NS, earliest
+from meshd.scheduler.jobs.warm_jobs import WARM_JOB_ENDED, warm_job
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.placement.gaps import Gaps
 from meshd.scheduler.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
@@ -344,6 +345,8 @@ class ShardRunner:
         If the whole job has ended, its other shards go too. They would otherwise start in the freed
         slot, one after another, until their own releases arrive.
         """
+        if release.code == WARM_JOB_ENDED:
+            return [StopShard(warm_job(release.job, scheduler))]
         held = len(self.held)
         effects: list[Effect] = []
         for shard, epoch in ((release.shard, release.epoch), *(release.more or ())):
