@@ -67,3 +67,26 @@ def test_settings_and_files_need_nothing_from_a_daemon(tmp_path: Path) -> None:
         command = [sys.executable, "-c", SAVING]
         subprocess.run(command, cwd=folder, env=variables, timeout=HUNG_S, check=True)
     assert (folder / "third").read_text() == "0.33"
+
+
+INITIALIZING = """
+from meshd.client import Job, Mesh
+
+def load(factor):
+    global FACTOR
+    FACTOR = factor
+
+job = Job(function=lambda n: n * FACTOR, items=range(3), initializer=load, initargs=[3])
+print(Mesh().run(job))
+"""
+"""A program whose function fails unless its initializer has run."""
+
+
+@pytest.mark.extended
+def test_a_released_daemon_never_skips_an_initializer(tmp_path: Path) -> None:
+    with closing(MixedMesh(tmp_path, LATEST)) as mesh:
+        mesh.start("a", "--allow-command", released=True)
+        variables = os.environ | {"MESHD_HOME": str(tmp_path / "a"), "PYTHONPATH": str(ROOT)}
+        command = [sys.executable, "-c", INITIALIZING]
+        output = subprocess.check_output(command, cwd=tmp_path, env=variables, timeout=HUNG_S)
+    assert output == b"[0, 3, 6]\n"

@@ -9,12 +9,14 @@ from collections.abc import Iterator
 from importlib.util import find_spec
 from pathlib import Path
 
+import psutil
 import pytest
 
 from meshd.base.python_version import python_platform, python_version
 from meshd.client import Job, Mesh, Stage
 from meshd.host.dependencies.resolve import resolve
 from meshd.host.workers.sandbox.support import kernel_support
+from meshd.host.workers.warm_workers import IDLE_S
 from protocols.errors import InputError, MeshError
 from tests.cli.conftest import CommandRun, meshd, up
 from tests.host.dependencies.wheels import make_wheel, offline_settings, wheel_of_installed
@@ -210,6 +212,27 @@ def test_function_job_returns_values_in_order_and_reports_the_failing_item(folde
     for wrong in (Job(function=abs), Job(items=[1]), Job(function=abs, items=[1], input="a")):
         with pytest.raises(InputError):
             mesh.submit(wrong)
+
+
+@pytest.mark.extended
+def test_an_initializer_runs_once_in_a_slot_whose_process_ends_with_the_job(
+    desk: Mesh, folder: Path
+) -> None:
+    def load(package: str) -> None:
+        global LOADED
+        LOADED = (__import__(package).VERSION, os.urandom(8))
+
+    keys = {"initializer": load, "initargs": ["greeter"], "requirements": ["greeter"]}
+    id = desk.submit(Job(function=lambda n: (n, LOADED), items=range(32), **keys))
+    numbers, loads = zip(*desk.values(id), strict=True)
+    assert numbers == tuple(range(32))
+    assert len(set(loads)) <= max(row["slots"] for row in desk.nodes())
+
+    def is_kept(process: psutil.Process) -> bool:
+        words = process.info["cmdline"] or [""]
+        return words[0].startswith(str(folder)) and "--initializer" in words
+
+    until(lambda: not any(map(is_kept, psutil.process_iter(["cmdline"]))), IDLE_S / 3)
 
 
 @pytest.mark.extended

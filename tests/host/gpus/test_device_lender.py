@@ -28,6 +28,7 @@ from tests.host.gpus.imitated_gpus import MEMORY_MB, ImitatedGpus, hold
 from tests.host.images.image_builder import needs
 from tests.host.workers.image_harness import ImageHarness, busybox
 from tests.host.workers.small_models import NEGATE, npy
+from tests.host.workers.warm_batches import WarmBatches, kept_processes
 
 pytestmark = [pytest.mark.long, pytest.mark.linux("NVIDIA's driver")]
 
@@ -287,3 +288,38 @@ async def test_a_gpu_keeps_one_warm_worker_until_other_work_gets_it(machine, tmp
         assert psutil.pid_exists(pid)
         await harness.holding(GpuGrant((1,), 3_000))
         assert not psutil.pid_exists(pid)
+
+
+def loading(memory_mb: int) -> str:
+    """Return the source of an initializer that takes some MiB of its first GPU."""
+    allocate = f"cuda.cuMemAlloc_v2(None, ctypes.c_size_t({memory_mb} << 20))"
+    return (
+        f"import ctypes; cuda = ctypes.CDLL('libcuda.so.1'); cuda.cuInit(0); assert not {allocate}"
+    )
+
+
+@pytest.mark.parametrize(
+    "grant", [SECOND, pytest.param(GpuGrant((0, 1)), marks=pytest.mark.extended)]
+)
+async def test_a_job_keeps_its_model_on_its_gpus_until_other_work_gets_one(tmp_path, grant) -> None:
+    async with lending(tmp_path) as harness:
+        job = WarmBatches(harness, loading(2_000), gpus=grant)
+        assert await job.load() == await job.load()
+        (kept,) = kept_processes()
+        is_gone = f"! kill -0 {kept.pid}"
+        assert (await harness.command("sh", "-c", is_gone, gpus=SECOND)).code == "ok"
+        await job.load()
+        model = harness.blobs.put(NEGATE)
+        inputs = (harness.blobs.put(npy(np.ones(2, np.float32))),)
+        assert (await harness.outcome(model=model, inputs=inputs, gpus=grant)).code == "ok"
+        assert not kept_processes() and not harness.probed
+
+
+async def test_batches_with_parts_of_one_gpu_do_not_unload_each_other(tmp_path) -> None:
+    async with lending(tmp_path) as harness:
+        job = WarmBatches(harness, loading(2_000), gpus=GpuGrant((0,), 3_000))
+        rounds = []
+        for _ in range(2):
+            runs = [job.order(), job.order()]
+            rounds.append({job.load_of(await harness.answer(run)) for run in runs})
+        assert rounds[0] == rounds[1] and len(rounds[0]) == 2

@@ -90,6 +90,17 @@ def test_a_command_knows_its_node_even_with_a_full_environment(mesh: Simulation)
         assert mesh.client("a").run(job) == [name.encode()]
 
 
+def test_a_simulated_node_runs_the_initializer_for_each_batch(mesh: Simulation) -> None:
+    calls: list[int] = []
+
+    def count(item: int) -> list[int]:
+        calls.append(item)
+        return calls
+
+    keys = {"initializer": lambda first: calls.append(first), "initargs": [0], "placement": ON_B}
+    assert mesh.client("a").run(Job(function=count, items=[1, 2], **keys)) == [[0, 1], [0, 2]]
+
+
 def test_a_long_log_ends_with_its_last_lines_whole(mesh: Simulation) -> None:
     client = mesh.client("a")
     client.run(shell("seq -f '温度 %g' 20000 >&2"), "long")
