@@ -66,6 +66,17 @@ class Fleet:
         return chunks[0].split('"model": "')[1].partition('"')[0]
 
 
+async def http_client(station):
+    """Open a daemon's endpoint, and return a client of it."""
+    endpoint = await station.api.endpoint.open_endpoint(EndpointRequest(port=0))
+    return httpx.AsyncClient(
+        base_url=endpoint.base_url.removesuffix("/v1"),
+        headers={"Authorization": f"Bearer {endpoint.api_key}"},
+        timeout=patience.HUNG_S,
+        trust_env=False,
+    )
+
+
 @asynccontextmanager
 async def open_fleet(folder, *names, **settings):
     async with open_daemons(Config(allow_command=True, **settings), folder) as daemons:
@@ -78,13 +89,6 @@ async def open_fleet(folder, *names, **settings):
             group.join(station, await group.up(name, config))
         members = station.node.cluster.directory.members
         await until(lambda: len(members) > len(names))
-        endpoint = await station.api.endpoint.open_endpoint(EndpointRequest(port=0))
-        http = httpx.AsyncClient(
-            base_url=endpoint.base_url.removesuffix("/v1"),
-            headers={"Authorization": f"Bearer {endpoint.api_key}"},
-            timeout=patience.HUNG_S,
-            trust_env=False,
-        )
-        async with http:
+        async with await http_client(station) as http:
             with patience.fail_after(120):
                 yield Fleet(group, station, http)

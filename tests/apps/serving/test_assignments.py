@@ -1,6 +1,6 @@
 """Replica assignments follow the satellite passes, and clients switch on their own clocks."""
 
-from meshd.apps.serving.logic.assignments import MARGIN_NS, ReplicaAssigner
+from meshd.apps.serving.logic.assignments import MARGIN_NS, HandoverNeeds, ReplicaAssigner
 from meshd.apps.serving.logic.choice import (
     UNANSWERED_MAX,
     count_heartbeats,
@@ -8,7 +8,9 @@ from meshd.apps.serving.logic.choice import (
     serving_nodes,
 )
 from meshd.apps.serving.logic.coverage import PlaceCoverage
+from meshd.apps.serving.logic.lead_times import ANSWER_MAX_NS, ANSWER_MEMORY_NS, LeadTimes
 from meshd.apps.serving.logic.quota import RequestQuota
+from meshd.base.waits import REAL_TIME
 from meshd.network.forwarding.liveness import Liveness
 from protocols.serve import Directory, ModelPart, ModelSpec, ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, Cid, NodeId
@@ -60,6 +62,48 @@ def test_a_holder_stays_over_a_gap_and_while_its_successor_is_not_loaded() -> No
     sky = coverage_with(a=(0, 50), b=(200, 250), c=(300, 400))
     changes = follow(ReplicaAssigner("", [0], keeps_standbys=False), sky, range(350), slow="b")
     assert changes == [(0, A, "begun"), (300, C, "left")]
+
+
+def assigner_with(start_s: int, answer_s: int, *, is_isolated: bool = False) -> ReplicaAssigner:
+    assigner = ReplicaAssigner("", [0], keeps_standbys=False)
+    assigner.needs = HandoverNeeds(start_s * SECOND, answer_s * SECOND, is_isolated)
+    return assigner
+
+
+def test_a_slow_start_and_a_long_answer_move_the_handover_earlier() -> None:
+    sky = coverage_with(a=(0, 600), b=(100, 1_200))
+    assigner = assigner_with(100, 30)
+    follow(assigner, sky, range(370))
+    assert assigner.assignments == [ReplicaAssignment("", 0, A)]
+    follow(assigner, sky, range(370, 371))
+    assert assigner.assignments == [ReplicaAssignment("", 0, A, B, 570 * SECOND - MARGIN_NS)]
+    assigner.needs = HandoverNeeds(100 * SECOND, 50 * SECOND)
+    assert follow(assigner, sky, range(371, 700)) == [(549.5, B, "left")]
+
+
+def test_a_successor_is_overhead_after_a_start_that_outlasts_the_pass() -> None:
+    sky = coverage_with(a=(0, 100), b=(50, 200), c=(150, 400))
+    assert follow(assigner_with(300, 0), sky, range(200)) == [(0, A, "begun"), (150, C, "left")]
+
+
+def test_an_isolated_successor_rises_in_time_unless_it_would_soon_set_too() -> None:
+    def successor(b_sets: int, *, is_isolated: bool) -> NodeId:
+        sky = coverage_with(a=(0, 300), b=(200, b_sets), c=(280, 900))
+        return follow(assigner_with(30, 20, is_isolated=is_isolated), sky, range(301))[1][1]
+
+    assert successor(500, is_isolated=True) == B
+    assert successor(500, is_isolated=False) == successor(310, is_isolated=True) == C
+
+
+def test_an_endless_answer_causes_at_most_one_handover_a_minute_and_is_forgotten() -> None:
+    times = LeadTimes(REAL_TIME)
+    times.on_answer(100 * ANSWER_MAX_NS, 0)
+    assert times.answer_ns == ANSWER_MAX_NS
+    sky = coverage_with(**{f"s{at}": (at, at + 620) for at in range(-600, 1_800, 10)})
+    assigner = assigner_with(5, times.answer_ns // SECOND, is_isolated=True)
+    assert 1 < len(follow(assigner, sky, range(0, 1_200, 5))) <= 1 + 1_200 // 60
+    times.on_answer(SECOND, 2 * ANSWER_MEMORY_NS)
+    assert times.answer_ns == SECOND
 
 
 def test_three_nodes_share_three_stages_and_their_standbys() -> None:

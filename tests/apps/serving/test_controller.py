@@ -37,13 +37,16 @@ class Hosts:
         self.groups: dict[NodeId, str] = {}
         self.now = 0
         self.load = 0.0
+        self.start_s = 0
+        self.started_at: dict[NodeId, Instant] = {}
+        self.passes: dict[NodeId, list[tuple[Instant, Instant]]] = {}
         self.loaded: set[NodeId] = set()
         self.faults: dict[NodeId, str] = {}
         self.directories: list[Directory] = []
 
     def coverage(self, place: Place, is_allowed: IsAllowed, now: Instant) -> PlaceCoverage:
         nodes = (C, B, A) if place.node == SHIP else (A, B, C)
-        return PlaceCoverage({}, {node: 0 for node in nodes if is_allowed(node)})
+        return PlaceCoverage(self.passes, {node: 0 for node in nodes if is_allowed(node)})
 
     def proximity(self, place: Place, now: Instant) -> None:
         return None
@@ -79,6 +82,7 @@ class Hosts:
                     self.directories.append(message)
                 elif isinstance(message, Unload):
                     self.loaded.discard(node)
+                    self.started_at.pop(node, None)
                 elif isinstance(message, Load) and self.faults.get(node) != "silent":
                     self._answer(node)
         return [assignment.holder for assignment in self.controller.assignments]
@@ -86,10 +90,11 @@ class Hosts:
     def _answer(self, node: NodeId) -> None:
         state = ReplicaState(7, 0, "failed", code="bad-model", message=f"{node}: no")
         if node not in self.faults:
-            self.loaded.add(node)
-            state = ReplicaState(
-                7, 0, "ready", min(1.0, self.load / len(self.controller.assignments))
-            )
+            state = ReplicaState(7, 0, "loading")
+            if self.now >= self.started_at.setdefault(node, self.now) + self.start_s * SECOND:
+                self.loaded.add(node)
+                busy = min(1.0, self.load / len(self.controller.assignments))
+                state = ReplicaState(7, 0, "ready", busy)
         self.controller.on_state(node, state, self.now)
 
 
@@ -100,6 +105,29 @@ def test_replicas_follow_load_up_to_their_limit_and_back() -> None:
         counts.append(len(hosts.run(15)))
     assert counts == [1, 2, 3, 3, 1]
     assert hosts.loaded == {A}
+
+
+def test_a_replica_that_starts_slowly_outlasts_the_pauses_of_a_load() -> None:
+    hosts = Hosts(replicas_max=2)
+    hosts.start_s = 30
+    hosts.run(35)
+    counts = []
+    for hosts.load in (0.9, 0.0) * 4:
+        counts.append(len(hosts.run(10)))
+    assert counts == [2] * 8 and hosts.loaded == {A, B}
+    assert hosts.run(90) == [A]
+
+
+def test_the_next_version_loads_its_successor_in_the_time_that_a_start_has_taken() -> None:
+    before = Hosts()
+    before.start_s = 100
+    before.run(105)
+    hosts = Hosts()
+    hosts.passes = {A: [(0, 250 * SECOND)], B: [(200 * SECOND, 900 * SECOND)]}
+    hosts.controller.succeed(before.controller)
+    hosts.run(5)
+    hosts.start_s = 100
+    assert hosts.run(245) == [B] and hosts.loaded == {A, B}
 
 
 def test_a_node_that_fails_or_falls_silent_is_replaced() -> None:

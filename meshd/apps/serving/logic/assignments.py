@@ -129,7 +129,9 @@ class ReplicaAssigner:
             allowed = self._spread(coverage, index)
             if lasting := self._lasting(coverage, assignment, is_ready, now):
                 allowed = allowed.among(lasting)
-            if assignment.successor not in allowed.delays:
+            holders = [each.holder for each in self._rivals(assignment)]
+            is_taken = assignment.switch_at is not None and assignment.successor in holders
+            if is_taken or assignment.successor not in allowed.delays:
                 assignment = replace(assignment, successor=None, switch_at=None)
             new_holder, why = self._next_holder(assignment, allowed, is_ready, now)
             if new_holder is not None:

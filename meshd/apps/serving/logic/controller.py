@@ -149,6 +149,8 @@ class ModelController:
         """The number of the term in which this node is the model's controller."""
         self.ceded: NodeId | None = None
         """The node that this version leaves, because the next one needs its GPU."""
+        self.is_frozen = False
+        """Whether the assignments stay as they are, as those of a server that has been replaced."""
         self._me = me
         self._liveness = Liveness[tuple[NodeId, int]](MISSED_MAX)
         self._inherited: tuple[ReplicaAssignment, ...] = ()
@@ -325,7 +327,7 @@ class ModelController:
         self._assigners = {p: self._assigners.get(p) or self._assigner(p) for p in self._places()}
         self._inherited = ()
         changes: list[Handover] = []
-        for place, assigner in self._assigners.items():
+        for place, assigner in self._assigners.items() if not self.is_frozen else ():
             assigner.needs = self._needs()
             self._autoscale(place, assigner, now)
             if self._is_settled(place, assigner, now):

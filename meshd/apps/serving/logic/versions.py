@@ -110,6 +110,7 @@ class VersionHandover:
         self, running: ModelController, successor: ModelController, now: Instant
     ) -> ModelController:
         successor.succeed(running)
+        running.is_frozen = bool(running.deployment.server)  # Its open answers cannot move.
         if running.replicas:
             self.retired.append(running)
             self._linger_until = now + self._pace.stretch(CLIENT_NS)
