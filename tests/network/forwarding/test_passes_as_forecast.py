@@ -3,11 +3,15 @@
 import msgspec
 import pytest
 
+import protocols
+from meshd.core import CloseLink, FrameReceived, TimerFired
 from meshd.orbits.contacts import plan_from_contacts
 from meshd.routing.pass_reports import Correction, corrected
 from protocols import record
+from protocols.link import Heartbeat
 from protocols.record import Statement, Suspicion, SuspicionReport
 from protocols.types import HOUR, MILLISECOND, SECOND
+from tests.network.forwarding.neighbours_harness import BEGIN, FINISH, L1, A, NeighboursHarness
 from tests.network.forwarding.spoiled_passes import is_linked, verdict, world_with
 
 PREDICTED = [("g", "sat", 1000, 1060), ("g", "sat", 4000, 4060)]
@@ -61,6 +65,16 @@ def test_a_link_that_always_works_is_one_link_with_three_minutes_on_each_side(se
         world.run_until(at_s * SECOND)
         assert is_linked(world, "g", "sat") == is_linked(world, "sat", "g") == expected
     assert len(world.links.all_links) == 1
+
+
+def test_a_reply_to_a_probe_that_is_read_after_the_margin_closes_the_link():
+    harness = NeighboursHarness(A)
+    harness.ready(L1, BEGIN)
+    harness.router.predicts_gap = lambda node, at: at >= FINISH
+    harness.neighbours.handle(TimerFired(), FINISH)
+    reply = FrameReceived(L1, protocols.LINK.encode(Heartbeat(FINISH, FINISH)))
+    effects = harness.neighbours.handle(reply, FINISH + 200 * SECOND)
+    assert any(isinstance(each, CloseLink) for each in effects)
 
 
 @either_dials
