@@ -149,6 +149,7 @@ class ModelController:
         """The number of the term in which this node is the model's controller."""
         self.ceded: NodeId | None = None
         """The node that this version leaves, because the next one needs its GPU."""
+        self.lead_times = LeadTimes(pace)
         self.is_frozen = False
         """Whether the assignments stay as they are, as those of a server that has been replaced."""
         self._me = me
@@ -167,7 +168,6 @@ class ModelController:
         self._refusals = ""
         """The constraints that some nodes violate, while the model has no replica."""
         self._assigners: dict[Place, ReplicaAssigner] = {}
-        self._lead_times = LeadTimes(pace)
         self._excluded = FailedNodes()
 
     @property
@@ -241,7 +241,7 @@ class ModelController:
 
     def succeed(self, former: ModelController) -> None:
         """Take over the clients, handovers and lead times of the previous version."""
-        self._lead_times.inherit(former._lead_times)
+        self.lead_times = former.lead_times
         self.clients = {n: Subscriber(c.usage, c.heard_at) for n, c in former.clients.items()}
         self.handovers = deque((*former.handovers, *self.handovers), HANDOVERS_MAX)
         self.handover_count += former.handover_count
@@ -272,14 +272,14 @@ class ModelController:
     def _measure(self, replica: Replica, state: ReplicaState, now: Instant) -> None:
         """Record a replica's longest answer, and its start time once it is ready."""
         if state.longest_ns is not None:
-            self._lead_times.on_answer(state.longest_ns, now)
+            self.lead_times.on_answer(state.longest_ns, now)
         if replica.last.state != "loading" or replica.heard_at is None:
             replica.loading_ns = 0
         else:
             silence_ns = self._pace.stretch(MISSED_MAX * RENEW_NS)
             replica.loading_ns += max(0, min(now - replica.heard_at, silence_ns))
             if state.state == "ready":
-                self._lead_times.on_started(replica.loading_ns)
+                self.lead_times.on_started(replica.loading_ns)
         replica.heard_at = now
 
     def readmit(self, node: NodeId, now: Instant) -> None:
@@ -346,7 +346,7 @@ class ModelController:
         """Return what handovers must allow for. An isolated holder must also get its `Unload`."""
         is_isolated = self._coverage_reader.is_isolated
         unload_ns = self._pace.stretch(LINGER_NS) if is_isolated else 0
-        times = self._lead_times
+        times = self.lead_times
         return HandoverNeeds(times.start_ns, times.answer_ns + unload_ns, is_isolated)
 
     def _is_settled(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> bool:

@@ -1,6 +1,6 @@
 """Measure how long a model's replicas take to start and to answer, so that handovers allow for it.
 
-All times are mission time, unless a docstring says otherwise.
+Times are mission time, unless they are called real.
 """
 
 from collections import deque
@@ -19,7 +19,7 @@ ANSWER_MEMORY_NS = HOUR
 
 
 class LeadTimes:
-    """The slowest recent start and the longest recent answer of one model."""
+    """The slowest recent start and the longest recent answer of one model, in any version."""
 
     def __init__(self, pace: Pace) -> None:
         self._pace = pace
@@ -46,8 +46,3 @@ class LeadTimes:
         self._answers = {at: ns for at, ns in self._answers.items() if at in recent}
         answer_ns = self._pace.stretch(min(real_ns, ANSWER_MAX_NS))
         self._answers[minute] = max(answer_ns, self._answers.get(minute, 0))
-
-    def inherit(self, former: LeadTimes) -> None:
-        """Add the measurements of the previous version, whose files this one may have reused."""
-        self._starts = deque((*former._starts, *self._starts), STARTS_MAX)
-        self._answers |= former._answers

@@ -144,6 +144,7 @@ class VersionHandover:
             self._crashes = 0
         trial = self.trial
         trial.term = running.term
+        trial.lead_times = running.lead_times
         trial.clients = dict(running.clients)  # Without fixed places, replicas follow the clients.
         self._cede(running, trial, now)
         outgoing += trial.advance(now, is_announced=False)[0]
