@@ -36,6 +36,7 @@ from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LOST_DISK_SOMETIMES
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.recovery_time import RECOVERY_S
 from sim.fuzz.seed_run import run_scenario
+from sim.fuzz.servers import SERVER_SEEDS, SERVER_SOMETIMES
 from sim.fuzz.shrinker import Shrinker
 from sim.fuzz.silences import SILENCE_SEEDS, SILENCE_SOMETIMES
 from sim.fuzz.sometimes import (
@@ -185,6 +186,8 @@ def _goals_of(seed: int) -> tuple[str, ...]:
         return LOST_DISK_SOMETIMES
     if seed in LEDGER_SEEDS:
         return LEDGER_SOMETIMES
+    if seed in SERVER_SEEDS:
+        return SERVER_SOMETIMES
     if seed in GPU_SEEDS:
         return GPU_SOMETIMES
     if seed in ABSENCE_SEEDS:

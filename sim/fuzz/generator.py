@@ -38,6 +38,7 @@ These kinds of seeds are special:
 - 6,000,000 to 6,999,999: a service with guardians, under partitions and lost disks.
 - 7,000,000 to 7,999,999: a node that is away while its job ends, often until after the deadline.
 - 8,000,000 to 8,999,999: a cluster with GPUs, which work takes whole or in parts, and which fail.
+- 9,000,000 to 9,999,999: a user's HTTP server, with updates, handovers and faults.
 """
 
 import itertools
@@ -79,6 +80,7 @@ from sim.fuzz.recovery_time import RECOVERY_S, with_recovery_time
 from sim.fuzz.removals import REMOVALS_FIRST_SEED, with_removal
 from sim.fuzz.residents import RESIDENTS_FIRST_SEED, with_fleet_changes, with_residents
 from sim.fuzz.restores import RESTORES_FIRST_SEED, with_restore
+from sim.fuzz.servers import SERVER_SEEDS, server_scenario
 from sim.fuzz.shared_work import with_shared_work
 from sim.fuzz.shortages import with_shortages
 from sim.fuzz.sick_disks import with_sick_disks
@@ -147,6 +149,10 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         faults = Counter[str]()
         absence = absence_scenario(random_stream(seed, "absences"), f"swarm-{seed}", faults)
         return GeneratedScenario(seed, absence, "absence", faults)
+    if seed in SERVER_SEEDS:
+        faults = Counter[str]()
+        served = server_scenario(random_stream(seed, "servers"), f"swarm-{seed}", faults)
+        return GeneratedScenario(seed, served, "server", faults)
     drawn = _generate_without_removal(seed)
     scenario = drawn.scenario
     if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:

@@ -459,6 +459,8 @@ def _check_own_keys(action: Action, prefix: str) -> None:
     ):
         message = "`gpu_memory_mb` is a part of one GPU: remove it, or remove `gpus`"
         raise ScenarioError(message, f"{prefix}gpus")
+    if isinstance(action, ServeModel) and action.server and action.stages:
+        raise ScenarioError("a server has no `stages`: remove one of the two", f"{prefix}stages")
     if isinstance(action, Renew | Readmit):
         _check_lifetime(action.lifetime, f"{prefix}lifetime")
     if isinstance(action, Revoke) and action.stale_after:

@@ -10,7 +10,14 @@ from typing import NamedTuple
 
 from meshd.host.adapters.user_files import read_user_text
 from protocols.errors import MeshError
-from sim.scenario.actions import ACTIONS, Action, PublishSky, StartResidentAction
+from sim.scenario.actions import (
+    ACTIONS,
+    Action,
+    ModelServer,
+    PublishSky,
+    ServeModel,
+    StartResidentAction,
+)
 from sim.scenario.schema import Scenario
 from sim.scenario.script_modules import own_modules
 
@@ -52,16 +59,19 @@ def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
         return ScriptActions()
     first, *declared = scenario.script.split(" ")
     if first == CALLER:
+        declared += ["model-server"] * ("serve-model" in declared)
         return ScriptActions(frozenset(ACTIONS[word] for word in ACTIONS.keys() & declared))
     path = folder / scenario.script
     files = (path, *(path.parent / name for name in own_modules(path)))
     nodes = [node for file in files for node in _nodes_of(file)]
+    has_server = any(getattr(node, "arg", _mention(node)) == "server" for node in nodes)
     for node in nodes if path.name == CALLS_FILE else ():
         match node:
             case ast.Assign([ast.Name(name)], ast.Constant(flag)) if name == SKY_VERSIONS_FLAG:
                 prepared: dict[type[Action], object] = {
                     PublishSky: flag,
                     StartResidentAction: "start-resident" in map(_mention, nodes),
+                    ModelServer: has_server,
                 }
                 return ScriptActions(frozenset(filter(prepared.get, prepared)))
     members = [node.attr for node in nodes if isinstance(node, ast.Attribute)]
@@ -72,6 +82,8 @@ def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
     kinds = {kind for word, kind in ACTIONS.items() if word in words or kind.__name__ in words}
     if "publish_sky" in members:
         kinds.add(PublishSky)
+    if has_server and ServeModel in kinds:
+        kinds.add(ModelServer)
     return ScriptActions(frozenset(kinds), is_exact)
 
 
@@ -79,6 +91,12 @@ def may_do(scenario: Scenario, folder: Path, *kinds: type[Action]) -> bool:
     """Return whether a scenario's timeline or its script may have an action of one of the types."""
     used = script_actions(scenario, folder).kinds.union(map(type, scenario.timeline))
     return not used.isdisjoint(kinds)
+
+
+def has_modelled_commands(scenario: Scenario, folder: Path) -> bool:
+    """Return whether a scenario may model resident programs or servers, which are commands."""
+    has_server = any(isinstance(each, ServeModel) and each.server for each in scenario.timeline)
+    return has_server or may_do(scenario, folder, StartResidentAction, ModelServer)
 
 
 def place_of_metric(script: Path, name: str) -> str:

@@ -16,7 +16,7 @@ import msgspec
 from meshd.orbits.contacts import LinkPolicy
 from meshd.orbits.contacts.unused_settings import SettingUse
 from meshd.orbits.sky import Sky
-from sim.scenario.actions import Disturb, MapCalls, Serve, ServeModel, Standing, Submit
+from sim.scenario.actions import Action, Disturb, MapCalls, Serve, ServeModel, Standing, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.hardware import has_gpus
 from sim.scenario.input_files import unused_inline_files
@@ -77,6 +77,41 @@ def _storage_keys(*tables: str) -> str:
     keys = ("blobs_max_mb", "files_max_age", "files_max_mb", "results_max_age", "results_max_mb")
     return " ".join(f"{table}.{key}" for table in tables for key in keys)
 
+
+def _model_keys(keys: str) -> str:
+    """Return some keys, separated by spaces, of both actions that order a version of a model."""
+    return " ".join(f"{do}-model.{key}" for do in ("serve", "update") for key in keys.split())
+
+
+MODEL_RULES = (
+    Rule(
+        _model_keys("replicas replicas_max"),
+        lambda use: use.table.stages,
+        "a language model with `stages` has one pipeline for each place; a `server` has replicas",
+    ),
+    Rule(
+        _model_keys("prompt_compute"),
+        lambda use: not (use.table.stages or use.table.server),
+        "it applies only to a `server`, or to a language model, which has `stages`",
+    ),
+    Rule(
+        _model_keys("cache_row_bytes"),
+        lambda use: not use.table.stages,
+        "it applies only to a language model, which has `stages`",
+    ),
+    Rule(
+        _model_keys("hidden_bytes"),
+        lambda use: use.table.stages < 2,
+        "hidden states are sent only between two or more `stages`",
+    ),
+    Rule(
+        _model_keys("start healthy first_token concurrency cores start_timeout repeat"),
+        lambda use: not use.table.server,
+        "it applies only with `server = true`",
+    ),
+    Rule("infer.window infer.wait", lambda use: use.table.tokens, "it applies only to frames"),
+)
+"""The rules about the kinds of served models, which read nothing but the action."""
 
 RULES = (
     Rule(
@@ -205,17 +240,7 @@ RULES = (
         "without node.operators, every node may change every site",
     ),
     Rule("packets.durable", lambda use: use.table.ping, "a ping is never written to disk"),
-    Rule(
-        "serve-model.prompt_compute serve-model.cache_row_bytes",
-        lambda use: not use.table.stages,
-        "it applies only to a language model, which has `stages`",
-    ),
-    Rule(
-        "serve-model.hidden_bytes",
-        lambda use: use.table.stages < 2,
-        "hidden states are sent only between two or more `stages`",
-    ),
-    Rule("infer.window infer.wait", lambda use: use.table.tokens, "it applies only to frames"),
+    *MODEL_RULES,
 )
 """The combinations in which keys have no effect. A key gets the reason of its first rule."""
 
@@ -241,6 +266,15 @@ def unused_key_warnings(scenario: Scenario, folder: Path, driver: str) -> Iterat
         reasons = (rule.reason for rule in RULES if key in rule.keys.split() and rule.applies(use))
         if reason := next(reasons, "") or use.why_link_unused(key):
             yield f"{where} has no effect: {reason}"
+
+
+def unused_model_keys(scenario: Scenario, action: Action) -> Iterator[str]:
+    """Yield a warning for each key of a script's action that its kind of model does not have."""
+    use = KeyUse(scenario, "heap", "full", None, None, action)
+    for where, key, _ in _given_keys(action, "", ""):
+        for rule in MODEL_RULES:
+            if key in rule.keys.split() and rule.applies(use):
+                yield f"{where} has no effect: {rule.reason}"
 
 
 @cache

@@ -12,6 +12,7 @@ from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
+from sim.fuzz.servers import SERVER_SEEDS
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 from sim.scenario.actions import (
     Cut,
@@ -105,6 +106,7 @@ PAUSED_SUCCESSORS = SeedKind(first=CHAIN_SEEDS.start, has=_pauses_after_isolatio
 REMOVALS = SeedKind(first=REMOVALS_FIRST_SEED, action=Remove)
 RESTORES = SeedKind(first=RESTORES_FIRST_SEED)
 REVOCATIONS = SeedKind(action=Revoke)
+SERVERS = SeedKind(first=SERVER_SEEDS.start)
 SERVICES = SeedKind(action=Serve)
 SHORTAGES = SeedKind(action=Starve)
 SLOWED_SERVICES = SeedKind(action=Serve, has=_slows_nodes)

@@ -1,5 +1,7 @@
 """Planted bugs in streams and served models."""
 
+from contextlib import suppress
+
 from msgspec.structs import replace
 
 from meshd.apps.serving.controller_groups import ControllerGroups
@@ -9,12 +11,15 @@ from meshd.apps.serving.logic.tombstones import Tombstones
 from meshd.apps.serving.name_conflicts import NameConflicts
 from meshd.apps.serving.replica_host import ReplicaHost
 from meshd.apps.serving.replicas import LoadedPart
+from meshd.apps.serving.servers import replica
+from meshd.apps.serving.servers.relay import Exchange
 from meshd.daemon.applications import streams
 from meshd.network.streams.admission import Admission
 from meshd.network.streams.connection import Connection
 from meshd.scheduler.power.solar_supply import SolarSupply
+from protocols.errors import MeshError
 from tests.mutants.registry import mutant
-from tests.mutants.seed_kinds import REVOCATIONS, STOPPED_MODELS
+from tests.mutants.seed_kinds import REVOCATIONS, SERVERS, STOPPED_MODELS
 
 
 @mutant("a stream's segments are read in the order of arrival", Connection, "_on_bytes")
@@ -162,3 +167,36 @@ def revoked_replica_stays(original):
 @mutant("the power of replicas is not metered", SolarSupply, "set_replica_load")
 def replicas_draw_no_power(original):
     return lambda self, slots, now: None
+
+
+@mutant("any answer to a health check makes a server ready", replica, "_is_healthy", among=SERVERS)
+def server_ready_too_early(original):
+    return bool
+
+
+@mutant("the answer of a lost server ends as if it were whole", Exchange, "body", among=SERVERS)
+def cut_answer_completed(original):
+    async def body(self):
+        with suppress(MeshError):
+            async for data in original(self):
+                yield data
+
+    return body
+
+
+@mutant("a request whose server is lost is never repeated", Exchange, "begin", among=SERVERS)
+def request_not_repeated(original):
+    def begin(self, call):
+        self.may_repeat = False
+        return original(self, call)
+
+    return begin
+
+
+@mutant("a request is repeated in spite of `repeat = false`", Exchange, "begin", among=SERVERS)
+def request_always_repeated(original):
+    def begin(self, call):
+        self.may_repeat = True
+        return original(self, call)
+
+    return begin

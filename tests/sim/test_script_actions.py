@@ -25,6 +25,7 @@ LINE = {
 
 JOB = {"do": "submit", "from": "a", "to": "c", "shards": 2, "estimate_s": 3}
 MODEL = {"do": "serve-model", "from": "a", "on": "b"}
+SERVER = MODEL | {"server": True}
 STANDING = {"do": "standing", "from": "a", "on": "b*", "estimate_s": 0.5}
 RESIDENT = {"do": "start-resident", "from": "a", "on": "b*"}
 LEDGER = {"do": "serve", "from": "a", "guardians": 3, "estimate_s": 0.1}
@@ -78,6 +79,8 @@ TIMELINES: dict[str, list[dict[str, Any]]] = {
     "publish-sky": [{"do": "publish-sky", "from": "London", "stations": "Paris"}],
     "serve-model": [MODEL],
     "infer": [MODEL, {"do": "infer", "from": "c", "count": 3}],
+    "update-model": [SERVER, SERVER | {"do": "update-model"}],
+    "model-server": [{"do": "model-server", "start": "2s"}],
     "stop-model": [MODEL, {"do": "stop-model"}],
     "map": [{"do": "map", "from": "a", "on": "b*", "count": 2}],
     "start": [{"do": "start", **B}],
@@ -105,7 +108,15 @@ NODE_RULES |= {
     for word in ("replace-key", "recertify", "retire-keys", "merge-operators")
 }
 NODE_RULES |= {word: {"gpus": 1} for word in ("fail-gpu", "repair-gpus")}
-APPLICATIONS = ("stream", "serve-model", "infer", "stop-model", "map")
+APPLICATIONS = (
+    "stream",
+    "serve-model",
+    "update-model",
+    "model-server",
+    "infer",
+    "stop-model",
+    "map",
+)
 
 
 def call_of(entry: dict[str, Any]) -> str:

@@ -21,6 +21,7 @@ from sim.fuzz.lost_disks import LOST_DISK_SEEDS
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.seed_run import SeedResult
+from sim.fuzz.servers import SERVER_SEEDS
 from sim.fuzz.silences import SILENCE_SEEDS
 from sim.fuzz.unattended import UNATTENDED_FIRST_SEED
 
@@ -46,13 +47,14 @@ KINDS = (
     Kind("restores", _range(RESTORES_FIRST_SEED, CLUSTER_FIRST_SEED), 1 / 16),
     Kind("cluster", _range(CLUSTER_FIRST_SEED, _CLUSTER_RESTORES), 1 / 3),
     Kind("cluster restores", _range(_CLUSTER_RESTORES, UNATTENDED_FIRST_SEED), 1 / 3),
-    Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 20),
+    Kind("unattended", _range(UNATTENDED_FIRST_SEED, CHAIN_SEEDS.start), 1 / 30),
     Kind("chains", _range(CHAIN_SEEDS.start, CHAIN_SEEDS.stop), 1 / 30),
     Kind("lost disks", _range(LOST_DISK_SEEDS.start, LOST_DISK_SEEDS.stop), 1 / 60),
     Kind("silences", _range(SILENCE_SEEDS.start, SILENCE_SEEDS.stop), 1 / 60),
     Kind("ledgers", _range(LEDGER_SEEDS.start, LEDGER_SEEDS.stop), 1 / 30),
     Kind("absences", _range(ABSENCE_SEEDS.start, ABSENCE_SEEDS.stop), 1 / 60),
     Kind("GPUs", _range(GPU_SEEDS.start, GPU_SEEDS.stop), 1 / 24),
+    Kind("servers", _range(SERVER_SEEDS.start, SERVER_SEEDS.stop), 1 / 60),
 )
 
 

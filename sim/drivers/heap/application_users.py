@@ -15,13 +15,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from meshd.apps.serving.chat import Chats, Question
 from meshd.apps.serving.frames import stream_frames
 from meshd.apps.serving.gateway import Gateway
 from meshd.apps.serving.logic.generation import CHUNK_TOKENS, SamplingParameters
+from meshd.apps.serving.logic.versions import program_hash
 from meshd.apps.serving.model_names import find_model
-from meshd.apps.serving.schema import FrameAnswer, FramesRequest, ServeRequest
+from meshd.apps.serving.models_api import ModelsApi
+from meshd.apps.serving.schema import FrameAnswer, FramesRequest, ServerRequest, UpdateModelRequest
 from meshd.apps.serving.serving import Serving
 from meshd.core import BlobStored
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
@@ -29,10 +32,13 @@ from meshd.daemon.planner import PlanSource
 from meshd.orbits.sky import parse_duration
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, NotFound
+from protocols.jobspec import File, JobSpec, Limits, ResidentSpec, ShardSpec
 from protocols.serve import CONTEXT_MAX, MESSAGE_BYTES_MAX
+from protocols.servers import ServerSettings
 from protocols.stream import Target
-from protocols.types import SECOND
+from protocols.types import SECOND, Cid
 from sim.drivers.heap.modelled_executor import ModelledExecutor
+from sim.drivers.heap.server_client import ask_server
 from sim.drivers.programs.application_world import Programs, WorldApplications
 from sim.engine.host import Host
 from sim.engine.modelled_models import ROW_BYTES, TokenCosts, modelled_model, output_of, response_to
@@ -41,19 +47,23 @@ from sim.history.entries import EndModel, Entry, ReadStream, StartModel, UseMode
 from sim.history.log import HistoryLog
 from sim.invariants import serving as invariants
 from sim.invariants.liveness import living_hosts
+from sim.invariants.servers import Faults, ServerLog
 from sim.outcomes.outcome import Outcome, RequestOutcome, StreamOutcome
 from sim.scenario.actions import (
     Backup,
     Infer,
     MapCalls,
+    ModelServer,
     OpenStream,
     RestoreBackup,
     Rollback,
     ServeModel,
     StopModel,
+    UpdateModel,
 )
 from sim.scenario.node_selection import as_names
 from sim.scenario.topology import Topology
+from sim.scenario.workload import with_gpus
 from sim.world import World
 
 if TYPE_CHECKING:
@@ -61,6 +71,9 @@ if TYPE_CHECKING:
 
 SOURCE_DOWN = "source-down"
 """The error code of a stream or request whose own node was down or has crashed."""
+
+_SERVER_COMMAND = ("meshsim-modelled-server",)
+"""The command of the server that a `serve-model` orders."""
 
 
 class _Disk(NamedTuple):
@@ -83,6 +96,7 @@ class _Model:
     origin: _Disk
     on: frozenset[str]
     """The only nodes that may run the model. It is empty if any may."""
+    is_server: bool = False
     stops: list[_Disk] = field(default_factory=list)
     """The disk of each node at which a client has stopped the model."""
 
@@ -104,6 +118,8 @@ class ApplicationUsers:
         self.table: dict[type, Callable[[Any], None]] = {
             OpenStream: self._open_stream,
             ServeModel: self._serve,
+            UpdateModel: self._serve,
+            ModelServer: lambda action: self._servers.behaviours.update({action.name: action}),
             StopModel: self._stop,
             Infer: self._infer,
             MapCalls: self._map,
@@ -132,6 +148,7 @@ class ApplicationUsers:
         if topology.sky is not None and topology.policy is not None:
             source = PlanSource(topology.sky, topology.policy)
         self.applications = WorldApplications(world, programs, source)
+        self._servers = self.applications.contexts.servers
 
     @cached_property
     def _residents(self) -> ResidentProcesses:
@@ -141,7 +158,7 @@ class ApplicationUsers:
 
     def added_to(self, outcome: Outcome) -> Outcome:
         """Return a run's outcome with the streams and with the requests that are due by now."""
-        return msgspec.structs.replace(
+        return replace(
             outcome,
             streams=tuple(copy(stream) for stream, _ in self._streams),
             requests=tuple(copy(each) for each in self._requests if each.sent_at <= outcome.finish),
@@ -154,7 +171,7 @@ class ApplicationUsers:
         serving = (each for each in self.applications.running.items() if each[1].is_serving)
         return sorted(name for name, each in serving if model in each.serving.controllers.kept)
 
-    def check_liveness(self) -> None:
+    def check_liveness(self, faults: Faults) -> None:
         """Check that streams and models have recovered from all faults, or raise `Violation`."""
         world = self.world
         living = self._living_serving()
@@ -171,6 +188,7 @@ class ApplicationUsers:
         )
         streams = (stream for stream, _ in self._streams)
         invariants.check_recovered(streams, requests, world.recovered_at)
+        self._servers.log.check_faults(world, served, faults)
         for executor in self.executors.values():
             executor.log.check_recovered(world.recovered_at)
         invariants.check_models(world, models)
@@ -309,47 +327,33 @@ class ApplicationUsers:
         world = self.world
         host = world.host(action.source)
         world.look_up(host, as_names(action.on))
+        failure = f"{action.name} was not {'updated' if type(action) is UpdateModel else 'served'}"
         if host.node is None:
-            return self._failures.append(f"{action.name} was not served: {host.name} is down")
+            return self._failures.append(f"{failure}: {host.name} is down")
         compute_ns = parse_duration(action.compute)
-        weights = action.name + "'" * sum(model.name == action.name for model in self._models)
+        weights = action.name + "'" * sum(model.name == action.name for model in self._versions)
         blob = modelled_model(
             world.seed, weights, compute_ns, action.model_bytes, _costs_of(action)
         )
         self._warnings |= dict.fromkeys(_missing_costs(action))
         cid = host.blobs.put(blob)
         world.inject(host, BlobStored(cid, len(blob)))
-        request = ServeRequest(
-            action.name,
-            "chat" if action.stages else "onnx",
-            [(cid, None)] * (action.stages or 1),
-            memory_mb=1,
-            vocabulary=cid if action.stages else None,
-            context=CONTEXT_MAX if action.stages else 0,
-            over=list(action.over),
-            radius_km=None if action.radius_km is msgspec.UNSET else action.radius_km,
-            on=list(action.on),
-            replicas=action.replicas,
-            operator=action.operator or "",
-            gpus=None if action.gpu_memory_mb else action.gpus or None,
-            gpu_memory_mb=action.gpu_memory_mb or None,
-        )
-        controllers = self.applications.at(host).serving.controllers
+        request = _request_of(action, cid)
+        applications = self.applications.at(host)
         try:
-            controllers.start(request)
+            if isinstance(action, UpdateModel):
+                applications.get(ModelsApi).update(action.name, request)
+            else:
+                applications.serving.controllers.start(request)
         except MeshError as error:
             self._history.instant(host.name, StartModel(action.name, cid), error.code)
-            return self._failures.append(f"{action.name} was not served: {error.message}")
-        self._history.instant(host.name, StartModel(action.name, cid))
-        number = controllers.groups.own()[-1].term.model
-        origin = self._disk_of(host.name)
-        self._models.append(
-            _Model(number, action.name, cid, blob, action.stages, origin, frozenset(action.on))
-        )
-        self._versions.append(self._models[-1])
+            return self._failures.append(f"{failure}: {error.message}")
+        if action.server:
+            self._servers.behaviours[action.name] = action
+        self._note_orders(host)
 
     def _note_orders(self, host: Host) -> None:
-        """Record the models that the clients of a host have served, updated or stopped."""
+        """Record the models that have been served, updated or stopped at a host."""
         running = self.applications.running.get(host.name)
         if running is None or not running.is_serving:
             return
@@ -358,12 +362,23 @@ class ApplicationUsers:
         known = {each.id for each in self._versions}
         for version in (group.deployment.ordered for group in groups.own()):
             spec = version.spec
-            cid = spec.parts[0].model
-            if version.version_id in known or (blob := host.blobs.get(cid)) is None:
+            cid = program_hash(version) if version.server else spec.parts[0].model
+            blob = b"" if version.server else host.blobs.get(cid)
+            if version.version_id in known or blob is None:
                 continue
+            if version.server:
+                self._servers.behaviour_of(spec.name, version.version_id)
+            if version.server and version.server.job.shards[0].command != _SERVER_COMMAND:
+                self.world.recorder.warn(
+                    f"the server {spec.name} is modelled, so its program does not run; "
+                    "the action `model-server` sets its times"
+                )
             stages = len(spec.parts) if spec.kind == "chat" else 0
-            on = frozenset(map(self.world.name_of, version.nodes))
-            model = _Model(version.version_id, spec.name, cid, blob, stages, disk, on)
+            named = version.constraints.placement.nodes if version.constraints else ()
+            on = frozenset(map(self.world.name_of, version.nodes or named))
+            model = _Model(
+                version.version_id, spec.name, cid, blob, stages, disk, on, bool(version.server)
+            )
             self._versions.append(model)
             if model.id == spec.id:
                 self._models.append(model)
@@ -408,9 +423,46 @@ class ApplicationUsers:
             return client.fail(len(requests), SOURCE_DOWN)
         applications = self.applications.at(host)
         if action.tokens:
-            applications.nursery.start_soon(client.chat, applications.serving.chats)
+            applications.nursery.start_soon(client.chat, applications.serving, self._servers.log)
         else:
             applications.nursery.start_soon(client.send_frames, applications.serving.gateway)
+
+
+def _request_of(action: ServeModel, cid: Cid) -> UpdateModelRequest:
+    """Return the request that serves or updates a model whose only file is `cid`."""
+    request = UpdateModelRequest(
+        name=action.name,
+        kind="server",
+        over=list(action.over),
+        radius_km=None if action.radius_km is msgspec.UNSET else action.radius_km,
+        on=list(action.on),
+        replicas=action.replicas,
+        operator=action.operator or "",
+    )
+    request = replace(request, replicas_max=action.replicas_max or request.replicas_max)
+    limits = with_gpus(Limits(), action)
+    if action.server:
+        shards = (ShardSpec(command=_SERVER_COMMAND),)
+        job = JobSpec(action.name, "command", shards, files=(File("model", cid),), limits=limits)
+        default = ServerSettings()
+        timeout_ns = parse_duration(action.start_timeout or f"{default.start_timeout_s}s")
+        settings = ServerSettings(
+            start_timeout_s=timeout_ns / SECOND,
+            concurrency=action.concurrency or default.concurrency,
+            repeat=action.repeat is not False,
+        )
+        spec = msgspec.to_builtins(replace(job, resident=ResidentSpec()))
+        return replace(request, server=ServerRequest(spec, settings))
+    return replace(
+        request,
+        kind="chat" if action.stages else "onnx",
+        parts=[(cid, None)] * (action.stages or 1),
+        memory_mb=1,
+        vocabulary=cid if action.stages else None,
+        context=CONTEXT_MAX if action.stages else 0,
+        gpus=limits.gpus or None,
+        gpu_memory_mb=limits.gpu_memory_mb or None,
+    )
 
 
 def _costs_of(action: ServeModel) -> TokenCosts:
@@ -457,13 +509,19 @@ class _Client:
         self._sent = self._answered = 0
         """Numbers of requests sent, and of answers received, in the current session."""
 
-    async def chat(self, chats: Chats) -> None:
-        """Send each request to a language model when it is due, without waiting for the others."""
+    async def chat(self, serving: Serving, log: ServerLog) -> None:
+        """Send each request for tokens when it is due, without waiting for the others."""
         try:
             async with trio.open_nursery() as nursery:
                 while self._waiting:
                     await self._wait_for(self._waiting[0])
-                    nursery.start_soon(self._ask, chats, self._waiting.popleft())
+                    request = self._waiting.popleft()
+                    kinds = {model.name: model.is_server for model in self._models}
+                    if kinds.get(request.model):
+                        context = self._world, serving.relay, log, self._action
+                        nursery.start_soon(ask_server, *context, request)
+                    else:
+                        nursery.start_soon(self._ask, serving.chats, request)
         finally:
             self.fail(len(self._waiting), SOURCE_DOWN)
 

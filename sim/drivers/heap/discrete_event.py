@@ -64,6 +64,7 @@ from sim.scenario.actions import (
     ApplicationAction,
     CrashAction,
     Destroy,
+    FaultAction,
     Heal,
     Kill,
     LifecycleAction,
@@ -97,7 +98,7 @@ from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import WHOLE_MODES, Mode, Scenario
-from sim.scenario.script_actions import may_do
+from sim.scenario.script_actions import has_modelled_commands
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of, with_truth
 from sim.scenario.workload import busiest_holder
 from sim.world import World, post_letter
@@ -137,6 +138,8 @@ class NodeMesh:
         self.history = HistoryLog(lambda: world.now, is_enabled=has_history)
         """The requests of clients and their answers, if the scenario has a `liveness` table."""
         self._clients = HistoryClients.attached_to(world, self.history) if has_history else None
+        self._faults: list[tuple[Instant, Action]] = []
+        """The faults that have been injected, each with its time."""
         self.users: ApplicationUsers | None = None
         """The programs that use streams and served models, or None before the first of them."""
         self._setting = setting
@@ -203,7 +206,7 @@ class NodeMesh:
     def check_possible(self, action: Action) -> None:
         """Raise `InputError` "unsupported-action" if the world was built without what it needs."""
         word = type(action).__struct_config__.tag
-        if isinstance(action, ResidentAction) and self._setting.is_lazy:
+        if (isinstance(action, ResidentAction) or _is_server(action)) and self._setting.is_lazy:
             reason = f"without {ALL_WHOLE}"
         elif not self._is_prepared_for(action):
             reason = (
@@ -219,7 +222,7 @@ class NodeMesh:
         raise InputError("unsupported-action", f"the heap driver cannot {word!r} {reason}")
 
     def _is_prepared_for(self, action: Action) -> bool:
-        if isinstance(action, StartResidentAction):
+        if isinstance(action, StartResidentAction) or _is_server(action):
             return any("command" in host.config.work.kinds for host in self.world.hosts_by_index)
         return self.sky_operator is not None or not isinstance(action, PublishSky)
 
@@ -236,6 +239,8 @@ class NodeMesh:
             if action.__struct_config__.tag in DISK_LOSSES:
                 self.service_callers.read_all()
             self._clients.before_action(action)
+        if isinstance(action, FaultAction):
+            self._faults.append((self.now, action))
         if isinstance(action, CrashAction):
             self.world.kept_down.update(as_names(action.nodes))
         elif isinstance(action, Pause) and self._restarted_at == self.now:
@@ -425,7 +430,7 @@ class NodeMesh:
             self._clients.check_promises()
         self.world.check_liveness()
         if self.users and self.world.checker:
-            self.users.check_liveness()
+            self.users.check_liveness(self._faults)
 
     def _outage(self, action: Outage) -> None:
         self._cut_off(self._out | set(as_names(action.nodes)))
@@ -566,10 +571,16 @@ def _options_of(scenario: Scenario, setting: Topology, mode: Mode) -> WorldOptio
     )
 
 
+def _is_server(action: Action) -> bool:
+    return isinstance(action, ServeModel) and bool(action.server)
+
+
 def _check_lazy(scenario: Scenario) -> None:
     """Refuse what a lattice cannot have if its nodes are created only when they are reached."""
     if StartResidentAction in map(type, scenario.timeline):
         raise ScenarioError(f"modelled resident programs need {ALL_WHOLE}", "node.whole")
+    if any(map(_is_server, scenario.timeline)):
+        raise ScenarioError(f"modelled servers need {ALL_WHOLE}", "node.whole")
     if scenario.hardware:
         raise ScenarioError(f"unequal nodes need {ALL_WHOLE}", "hardware[0]")
     if Storage().with_keys_of(scenario.node) != Storage():
@@ -581,11 +592,11 @@ def _add_hosts(world: World, scenario: Scenario, setting: Topology) -> None:
     craft = craft_of(scenario, setting.folder)
     computers = computers_of(scenario, setting)
     links_of = setting.planned_links
-    has_residents = may_do(scenario, setting.folder, StartResidentAction)
+    has_commands = has_modelled_commands(scenario, setting.folder)
     for name, kind in zip(setting.names, setting.kinds, strict=True):
         computer = computers[name]
         work = computer.work_policy(craft if kind == "satellite" else None)
-        if has_residents:  # The commands of clients still need `allow_commands`.
+        if has_commands:  # The commands of clients still need `allow_commands`.
             work = replace(work, kinds=(*work.kinds, "command"))
         if setting.lattice is not None:
             work = work_at(setting.lattice, name, work)

@@ -129,6 +129,7 @@ class WorldApplications:
             self.world.call_after(0, self.programs.on_resident, host, host.incarnation, effect)
 
     def on_starved(self, host: Host) -> None:
+        self.contexts.servers.on_starved(host)
         if self._attended:
             self.world.call_after(0, self.programs.on_starved, host)
 
@@ -294,6 +295,7 @@ class HostApplications(Applications):
         self.driver = HostDriver(shared.world, host)
         self._on_tunnel = partial(shared.programs.on_tunnel, host)
         self._on_worker_stream = shared.programs.on_worker_stream
+        self._ports = shared.loop.real_waits.ports
         self._on_model_order = shared.programs.on_model_order
         self.context = shared.contexts.create(host, shared.home_of(host), self.driver)
         super().__init__(self.context, {"models": ModelsApi})
@@ -304,7 +306,9 @@ class HostApplications(Applications):
         if self._api is None:
             from sim.drivers.programs.host_api import HostApi
 
-            self._api = HostApi(self._world, self._host, self.context, self, self._on_model_order)
+            self._api = HostApi(
+                self._world, self._host, self.context, self, self._on_model_order, self._ports
+            )
             self._api.start()
         return self._api
 

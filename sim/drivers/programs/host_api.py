@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
@@ -11,6 +12,8 @@ from starlette.requests import Request
 from starlette.routing import Route
 
 from meshd.apps.files.routes import FilesApi
+from meshd.apps.serving.endpoint import PORT, EndpointApi
+from meshd.apps.serving.model_names import server_named_in
 from meshd.apps.serving.models_api import ModelsApi
 from meshd.daemon.access.guard import AccessGuard
 from meshd.daemon.api.routes import Operation, control_app
@@ -19,6 +22,8 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.operations import OPERATIONS, PortableApi
 from meshd.host.adapters.libp2p.links import LinkInfo
 from protocols.errors import MeshError
+from sim.drivers.programs.local_ports import LocalPorts
+from sim.drivers.programs.real_shards import admit_program
 from sim.engine.host import Host
 from sim.engine.medium import Link
 from sim.outcomes.client_work import watch_clients
@@ -38,13 +43,20 @@ _REMEDIES = {
 _MODEL_ORDERS = (ModelsApi.serve, ModelsApi.update, ModelsApi.stop_serving)
 """The handlers that change which models are served."""
 
+_COMPLETIONS = (ModelsApi.complete, ModelsApi.complete_text, ModelsApi.embed)
+"""The handlers of OpenAI's requests, which only the model of a server can answer."""
+
 _MODEL_HANDLERS = (
     *_MODEL_ORDERS,
     ModelsApi.list_models,
     ModelsApi.served_model,
+    ModelsApi.logs,
     ModelsApi.check_serving,
+    ModelsApi.chat_models,
+    ModelsApi.chat_model,
+    *_COMPLETIONS,
 )
-"""The handlers of models that are served. Inference is refused, because no model really runs."""
+"""The handlers of models that are served. Frames are refused, because no model really runs."""
 
 
 class HostApi(PortableApi):
@@ -54,6 +66,7 @@ class HostApi(PortableApi):
 
     Args:
         on_model_order: Called after each request that may have served, updated or stopped a model.
+        ports: The ports of the simulation's programs, which the endpoint of models joins.
     """
 
     def __init__(
@@ -63,9 +76,14 @@ class HostApi(PortableApi):
         context: DaemonContext,
         applications: Applications,
         on_model_order: Callable[[Host], None],
+        ports: LocalPorts,
     ) -> None:
         started_at = host.local_time(world.now) - (world.now - host.started_at)
-        context = replace(context, started_at=started_at, check_space=self._check_space)
+        laboratory = copy(context.laboratory)  # That of models admits any server, since none runs.
+        laboratory.check_spec = partial(admit_program, world)
+        context = replace(
+            context, started_at=started_at, check_space=self._check_space, laboratory=laboratory
+        )
         super().__init__(context, applications, self._open_links, is_stopping=lambda: False)
         self.files = FilesApi(context, applications)
         self.models = applications.get(ModelsApi)
@@ -74,6 +92,9 @@ class HostApi(PortableApi):
         self._host = host
         self._driver = context.driver
         self.guard = AccessGuard(context)
+        self.endpoint = _HostEndpoint(context, applications, ports)
+        applications.operations = OPERATIONS
+        applications.http_app = partial(control_app, bind=self.bind, guard=self.guard.around)
         self._apps: dict[str, ASGIApp] = {}
         """The routes of each resource that a client has used. Each restart would pay for all."""
 
@@ -83,6 +104,7 @@ class HostApi(PortableApi):
         self._driver.on_notification = self.events.on_notification
         watch_clients(self._driver.node, lambda work: world.recorder.record(work, world.now))
         self.applications.nursery.start_soon(self.files.start)
+        self.applications.nursery.start_soon(self.endpoint.start)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         resource = _resource_of(scope["path"])
@@ -99,6 +121,13 @@ class HostApi(PortableApi):
             finally:
                 self._on_model_order(self._host)
 
+        async def passed_on(body: bytes) -> Any:
+            if server_named_in(self._context, body) is None:
+                raise Unsupported("on simulated nodes, only a server answers OpenAI's requests")
+            return await bound(body=body)
+
+        if handler in _COMPLETIONS:
+            return passed_on
         return observed if handler in _MODEL_ORDERS else bound
 
     def _app_for(self, resource: str) -> ASGIApp:
@@ -140,6 +169,24 @@ class HostApi(PortableApi):
             bytes_in=round(link.sent_bytes(1 - side, now)),
             bytes_out=round(link.sent_bytes(side, now)),
         )
+
+
+class _HostEndpoint(EndpointApi):
+    """The endpoint of models, on a real port for which spawned programs wait in simulated time."""
+
+    def __init__(
+        self, context: DaemonContext, applications: Applications, ports: LocalPorts
+    ) -> None:
+        super().__init__(context, applications)
+        self._ports = ports
+
+    async def _listen(self, port: int) -> int:
+        if port == PORT:  # The endpoint then takes a free port.
+            raise MeshError("cannot-listen", f"a simulated node leaves port {PORT} to real daemons")
+        bound = await super()._listen(port)
+        self._ports.used.add(bound)
+        self._ports.served.add(bound)
+        return bound
 
 
 def _resource_of(path: str) -> str:

@@ -17,8 +17,8 @@ from meshd.host.adapters.clock import MissionClock
 from meshd.host.config import Config
 from meshd.host.workers.sandbox.policy import Sandbox
 from protocols.types import Instant
+from sim.drivers.programs.modelled_servers import ModelledServers
 from sim.drivers.programs.modelled_worker import open_modelled_worker
-from sim.drivers.programs.real_shards import admit_program
 from sim.engine.host import Host
 from sim.engine.identity import verifier_of
 from sim.engine.random_streams import random_stream
@@ -32,6 +32,7 @@ class HostContexts:
     """Creates the contexts of a world's hosts, and holds the parts that they share."""
 
     def __init__(self, world: World, plan_source: PlanSource | None, sandbox: Sandbox) -> None:
+        self.servers = ModelledServers(world)
         self._world = world
         self._plan_source = plan_source
         self._sandbox = sandbox
@@ -80,7 +81,7 @@ class HostContexts:
         laboratory = Laboratory()
         laboratory.random_id = partial(rng.getrandbits, 62)
         laboratory.open_model_worker = partial(open_modelled_worker, host)
-        laboratory.check_spec = partial(admit_program, self._world)
+        laboratory.open_server = partial(self.servers.open, host)
         laboratory.long_poll_max_s = LONG_POLL_S
         return laboratory
 

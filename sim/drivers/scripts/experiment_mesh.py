@@ -44,6 +44,7 @@ from sim.scenario.schedule import HOLDER, ScheduledAction, steps_of
 from sim.scenario.schema import Scenario
 from sim.scenario.script_actions import CALLS_FILE
 from sim.scenario.times import RunTime, TimeSpan, instant_of, span_ns
+from sim.scenario.unused_keys import unused_model_keys
 
 _QUEUED_ACTIONS = (Send, Ping, Post, Submit, Publish, Standing)
 """The actions that wait for their node if a script performs them before the nodes have started."""
@@ -189,6 +190,8 @@ class ExperimentMesh(MeshObserver):
         at = entry.pop("at", None)
         checked = checked_action(entry, is_bounded=is_bounded)
         self._mesh.check_possible(checked)
+        if unused := ". ".join(unused_model_keys(runner.scenario, checked)):
+            runner.warn_at_line(unused)
         if self._is_unstarted and not self.now_s and not isinstance(checked, _QUEUED_ACTIONS):
             self._is_unstarted = False
             await runner.run_until(self.now)

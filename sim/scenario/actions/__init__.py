@@ -90,6 +90,7 @@ from sim.scenario.actions.workload import (
     Cancel,
     Infer,
     MapCalls,
+    ModelServer,
     OpenStream,
     Ping,
     Post,
@@ -102,6 +103,7 @@ from sim.scenario.actions.workload import (
     Standing,
     StopModel,
     Submit,
+    UpdateModel,
 )
 
 __all__ = [
@@ -129,6 +131,7 @@ __all__ = [
     "MapCalls",
     "Mend",
     "MergeOperators",
+    "ModelServer",
     "OpenStream",
     "Outage",
     "Partition",
@@ -176,6 +179,7 @@ __all__ = [
     "Swallow",
     "Tell",
     "Undrain",
+    "UpdateModel",
     "UpdateResidentAction",
     "UpdateServiceAction",
     "Wipe",
@@ -199,6 +203,8 @@ Action: TypeAlias = (
     | ResidentAction
     | OpenStream
     | ServeModel
+    | UpdateModel
+    | ModelServer
     | StopModel
     | Infer
     | MapCalls
@@ -260,11 +266,13 @@ ACTIONS: dict[str, type[Action]] = {
 DURATION_FIELDS = (
     *("lasting", "lifetime", "by", "lag", "cost", "delay", "every", "down"),
     *("warning", "compute", "prompt_compute", "wait", "strict", "idle", "effective"),
-    *("fails_after", "healthy_after", "watchdog"),
+    *("fails_after", "healthy_after", "watchdog", "start", "first_token", "start_timeout"),
 )
 """The fields of timeline actions whose values are durations."""
 
-ApplicationAction: TypeAlias = OpenStream | ServeModel | StopModel | Infer | MapCalls
+ApplicationAction: TypeAlias = (
+    OpenStream | ServeModel | UpdateModel | ModelServer | StopModel | Infer | MapCalls
+)
 """The actions that use the daemon's streams or model serving, which run above the node."""
 
 GpuAction: TypeAlias = Submit | Serve | Standing | ServeModel | MapCalls | ResidentVersionAction

@@ -13,6 +13,7 @@ from protocols.bounds import (
 )
 from protocols.gpus import GpuCount, GpuMemory
 from protocols.jobspec import FILE_PATH, VERIFY, JobPriority
+from protocols.servers import Concurrency
 from sim.scenario.actions.base import (
     JOB_ID,
     Arrivals,
@@ -313,7 +314,39 @@ class OpenStream(TimedAction, frozen=True, kw_only=True, tag="stream"):
     """Number of writes per second."""
 
 
-class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
+class _ServerAction(TimedAction, frozen=True, kw_only=True):
+    """Base class of the actions that say how a modelled HTTP server behaves."""
+
+    start: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """Time that a server takes to become healthy on a node of speed 1; `1s` by default."""
+    healthy: bool | UnsetType = UNSET
+    """Whether a server ever becomes healthy, which it does by default."""
+    first_token: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """Time that a server takes for a first token, besides the prompt; `compute` by default."""
+    concurrency: Concurrency | UnsetType = UNSET
+    """Number of requests that a server answers at once, while the others wait in it.
+
+    The default is the `concurrency` of a real server, and otherwise 8.
+    """
+    cores: Annotated[float, Meta(gt=0, le=1_024)] | UnsetType = UNSET
+    """Number of cores that a server uses while it starts or has any request; 1 by default."""
+
+
+class ModelServer(_ServerAction, frozen=True, kw_only=True, tag="model-server"):
+    """An action that describes the model which runs in the place of a client's real server.
+
+    It applies to the versions that a client serves, updates or applies from then on.
+    """
+
+    name: str = "model"
+    """The name of the served model."""
+    compute: str = "10ms"
+    """Time that each token after the first takes on a node of speed 1."""
+    prompt_compute: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """Time for each token of a prompt, which has one for each character; `0s` by default."""
+
+
+class ServeModel(_ServerAction, frozen=True, kw_only=True, tag="serve-model"):
     """An action that serves a model from the node `from`, as `meshd model serve` does.
 
     With neither `on` nor `over`, replicas are placed near the model's clients.
@@ -330,7 +363,7 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     replicas: Annotated[int, Meta(ge=1, le=16)] = 1
     """Minimum number of replicas for each place."""
     compute: str = "10ms"
-    """Time that one frame, or one step of a stage, takes on a node of speed 1."""
+    """Time that a frame, a step of a stage or a server's next token takes on a node of speed 1."""
     stages: Annotated[int, Meta(ge=0, le=16)] = 0
     """Number of pipeline stages of a language model, or 0 for a model that takes frames."""
     model_bytes: RandomDataSize = 100_000
@@ -338,7 +371,7 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     prompt_compute: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
     """Time that a stage takes for each token of a prompt. Without it, any step takes `compute`.
 
-    A prompt is processed in steps of 64 tokens.
+    A prompt is processed in steps of 64 tokens. A server adds this time to `first_token`.
     """
     hidden_bytes: Annotated[int, Meta(ge=8, le=1 << 18)] | UnsetType = UNSET
     """Size of the hidden state that a stage sends to the next for each token; 8 by default.
@@ -355,6 +388,21 @@ class ServeModel(TimedAction, frozen=True, kw_only=True, tag="serve-model"):
     """Number of GPUs that each replica has for itself. By default it has none."""
     gpu_memory_mb: GpuMemory | UnsetType = UNSET
     """The part of one GPU that each replica has instead, in mebibytes."""
+    replicas_max: Annotated[int, Meta(ge=1, le=16)] | UnsetType = UNSET
+    """Maximum number of replicas to which each place scales under load; 4 by default."""
+    server: bool | UnsetType = UNSET
+    """Whether the model is a user's own HTTP server, which `infer` asks for `tokens`."""
+    start_timeout: Annotated[str, Meta(min_length=1)] | UnsetType = UNSET
+    """Time within which a server must become healthy; `10m` by default."""
+    repeat: bool | UnsetType = UNSET
+    """Whether a request is repeated if its server is lost before the first byte, as by default."""
+
+
+class UpdateModel(ServeModel, frozen=True, kw_only=True, tag="update-model"):
+    """An action that orders a new version at the node that has served a model.
+
+    As in `meshd model update`, a key that is left out gets its default. The model's file changes.
+    """
 
 
 class StopModel(TimedAction, frozen=True, kw_only=True, tag="stop-model"):
@@ -378,9 +426,9 @@ class Infer(TimedAction, frozen=True, kw_only=True, tag="infer"):
     rate_hz: Positive = 10.0
     """Number of requests per second."""
     size_bytes: Annotated[int, Meta(ge=1, le=1 << 24)] = 1_000
-    """Size of a frame. The prompt of a language model has one token for each byte."""
+    """Size of a frame. A prompt has one token for each byte."""
     tokens: Annotated[int, Meta(ge=0, le=65_536)] = 0
-    """Number of tokens that a language model generates for each request, or 0 to send frames."""
+    """Number of tokens that a language model or a server generates, or 0 to send frames."""
     window: Annotated[int, Meta(ge=1, le=64)] = 8
     """Maximum number of frames in flight."""
     wait: str = "60s"
