@@ -461,6 +461,9 @@ def _check_own_keys(action: Action, prefix: str) -> None:
         raise ScenarioError(message, f"{prefix}gpus")
     if isinstance(action, ServeModel) and action.server and action.stages:
         raise ScenarioError("a server has no `stages`: remove one of the two", f"{prefix}stages")
+    timeout = action.start_timeout if isinstance(action, ServeModel) else ""
+    if timeout and not 0 < parse_duration(timeout) <= 24 * HOUR:
+        raise ScenarioError("give a time above 0s, and of at most 1d", f"{prefix}start_timeout")
     if isinstance(action, Renew | Readmit):
         _check_lifetime(action.lifetime, f"{prefix}lifetime")
     if isinstance(action, Revoke) and action.stale_after:

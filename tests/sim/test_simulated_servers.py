@@ -90,6 +90,8 @@ def test_keys_that_do_not_apply_are_named():
         assert re.findall(r"(\w+) has no effect", " ".join(mesh.warnings)) == ["start", "replicas"]
         with pytest.raises(ScenarioError, match="a server has no `stages`"):
             mesh.do("serve-model", source="a", stages=1, server=True)
+        with pytest.raises(ScenarioError, match="at most 1d"):
+            mesh.do("serve-model", source="a", server=True, start_timeout="2d")
         with pytest.raises(InputError, match=r'actions=\["serve-model"\]'):
             mesh.do("serve-model", source="a", server=True)
 

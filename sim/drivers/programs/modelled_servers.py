@@ -26,6 +26,9 @@ from sim.world import World
 GROUP_NS = SECOND
 """Time whose tokens are sent together, to save events. The first and the last one are on time."""
 
+TOKENS = 16
+"""Length of an answer whose request sets no limit."""
+
 type Behaviour = ServeModel | ModelServer
 
 
@@ -175,7 +178,8 @@ class _Server:
         work_ns += prompt_tokens * parse_duration(behaviour.prompt_compute or "0s")
         kind = "text/event-stream" if request.stream else "application/json"
         data = http.send(h11.Response(status_code=200, headers=[("content-type", kind)]))
-        tokens = self.life.tokens(request.max_completion_tokens or request.max_tokens or 16)
+        count = request.max_completion_tokens or request.max_tokens or 0
+        tokens = self.life.tokens(count if count > 0 else TOKENS)
         if request.stream:
             groups = batched(tokens[1:], max(1, GROUP_NS // max(1, token_ns)), strict=False)
             for group in (tokens[:1], *groups):
