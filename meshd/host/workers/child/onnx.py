@@ -207,6 +207,8 @@ def _session_options(threads: int, weights: Path | None, *, packed: bool) -> Any
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = threads
     options.inter_op_num_threads = 1
+    # Idle threads would otherwise spin, which costs almost half as much energy again.
+    options.add_session_config_entry("session.intra_op.allow_spinning", "0")
     options.enable_cpu_mem_arena = False  # without an arena, memory is freed after each shard
     options.use_deterministic_compute = True
     options.log_severity_level = 4
