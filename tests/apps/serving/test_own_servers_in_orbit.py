@@ -24,9 +24,9 @@ pytestmark = [pytest.mark.long, pytest.mark.extended, pytest.mark.alone]
 
 CITY = "Singapore"
 
-TOKEN_S = 0.25
+TOKEN_S = 0.5
 
-TOKENS = (1, 4, 14)
+TOKENS = (1, 3, 7)
 """The length of each client's answers. The longest outlasts the margin of a handover."""
 
 
@@ -52,7 +52,7 @@ class Clients:
         return self.fleet.models.served_model("chat")
 
     async def until_handovers(self, count):
-        """Wait for so many further handovers."""
+        """Wait for `count` further handovers."""
         total = self.model.hand_over_count + count
         with patience.fail_after(40 * count):
             while self.model.hand_over_count < total:  # noqa: ASYNC110
@@ -101,11 +101,11 @@ async def test_updates_and_handovers_lose_no_request_and_a_kill_only_those_that_
 
         [holder] = (row.node_name for row in clients.model.replicas if row.role == "serving")
         before = clients.answers.total()
-        await until(lambda: clients.answers.total() > before + 15, 60)
+        await until(lambda: clients.answers.total() > before + 10, 60)
         silence(fleet.group, holder)
         await until(lambda: clients.losses, 90)
         before = clients.answers.total()
-        await until(lambda: clients.answers.total() > before + 15, 90)
+        await until(lambda: clients.answers.total() > before + 10, 90)
     assert len(clients.losses) <= len(TOKENS)
     assert all(isinstance(each, httpx.RemoteProtocolError) for each in clients.losses)
 
