@@ -33,6 +33,8 @@ class WarmCommand:
         """The id of the process that waits for a batch, or None if there is none."""
         self._counts: KernelCounts | None = None
         """The kernel's counts of kills and refused tasks when the latest batch ended."""
+        self._batches: Generator[int]
+        """The run of the process, which goes on for one batch at each step."""
 
     def run(self, assignment: Assignment, blobs: ShardBlobs, output: Path) -> bool:
         """Run a batch, collect its files, and return whether its result is urgent.
