@@ -54,6 +54,15 @@ def test_a_handover_is_make_before_break(serve: dict, infer: dict) -> None:
 
 
 @pytest.mark.extended
+def test_a_slow_server_finishes_its_long_answers_before_its_satellite_sets() -> None:
+    serve = {"over": ("Place",), "server": True, "start": "8s", "compute": "1s", "concurrency": 32}
+    infer = {"at": "50s", "count": 25, "rate_hz": 0.5, "tokens": 12}
+    outcome, hosts, reasons = follow(serve, infer, seconds=115)
+    assert all(each.ended_at for each in outcome.requests)
+    assert (hosts[80], hosts[-1], reasons) == (2, 1, ["left"])
+
+
+@pytest.mark.extended
 def test_a_second_replica_serves_for_as_long_as_it_is_in_sight() -> None:
     infer = {"at": "75s", "count": 60, "rate_hz": 2}
     outcome, hosts, reasons = follow({"over": ("Place",), "replicas": 2}, infer)
@@ -62,8 +71,13 @@ def test_a_second_replica_serves_for_as_long_as_it_is_in_sight() -> None:
 
 
 @pytest.mark.extended
-def test_a_model_moves_once_across_a_gap() -> None:
-    infer = {"at": "50s", "count": 8, "rate_hz": 0.1, "wait": "2m"}
-    outcome, _, reasons = follow({"over": ("Place",)}, infer, elevation_deg=45, seconds=130)
+@pytest.mark.parametrize(
+    ("serve", "infer"),
+    [({}, {}), ({"server": True, "repeat": False}, {"tokens": 4})],
+    ids=["frames", "server"],
+)
+def test_requests_wait_through_a_gap_for_one_handover(serve: dict, infer: dict) -> None:
+    infer = {"at": "50s", "count": 8, "rate_hz": 0.1, "wait": "2m", **infer}
+    outcome, _, reasons = follow({"over": ("Place",), **serve}, infer, 45, seconds=130)
     assert reasons == ["left"] and len({each.node for each in outcome.requests}) == 2
     assert max(each.ended_at - each.sent_at for each in outcome.requests) > 10 * SECOND
