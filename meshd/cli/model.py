@@ -194,8 +194,8 @@ def endpoint(
 ) -> None:
     """Print the URL and key of the OpenAI-compatible API.
 
-    Any daemon can serve this API for all language models in the mesh. The key grants access to
-    nothing else.
+    Any daemon can serve this API for all language models and servers in the mesh. A server's other
+    paths are below /models/NAME/ at the same port. The key grants access to nothing else.
 
     Example: meshd model endpoint
     """

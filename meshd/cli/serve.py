@@ -102,7 +102,8 @@ def serve(
     FastAPI app. It gets requests once it is healthy. Its nodes need --allow-command.
 
     MODEL may also be the NAME of a table tool.meshd.model.NAME in pyproject.toml. Its keys are
-    `program`, which names the model, and the long options below, which override them.
+    `program`, which names the model or is a server's command as a list, and the long options
+    below, which override them.
 
     Example: meshd model serve digits.onnx --region London
 
