@@ -100,6 +100,7 @@ class CoverageReader:
         self._router = router
         self._cluster = cluster
         self._loads = loads
+        self._do_stations_relay = bool(policy and policy.terrestrial_rate_bps)
         self.finder = PassFinder(cluster, policy)
 
     @property
@@ -110,8 +111,7 @@ class CoverageReader:
     @property
     def is_isolated(self) -> bool:
         """Whether satellites cannot reach each other, neither by laser nor through the ground."""
-        plan = self._router.plan
-        return not (self._router.has_lasers or plan is None or all(plan.relays))
+        return not (self._router.has_lasers or self._do_stations_relay)
 
     def rules(self, version: Deployment) -> HostRules:
         """Return the rules that apply a version's constraints to the nodes that are known here."""
