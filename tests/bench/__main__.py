@@ -51,6 +51,7 @@ from tests.bench import (
     routes,
     sandbox,
     scale,
+    servers,
     serving,
     sky,
     sockets,
@@ -119,6 +120,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "reruns": reruns.show,
     "sandbox": sandbox.show,
     "serving": serving.show,
+    "servers": servers.show,
     "shapes": model_shapes.show,
     "clients": moving_clients.show,
     "dashboard": dashboard.show,
@@ -154,13 +156,13 @@ SLOW = (
     *("pair", "filing", "emulator", "waits", "load", "quiet", "reruns", "counter-full"),
     *("job-times", "job-times-large", "speeds", "wide", "widest", "busy-gossip", "beacon-loss"),
     *("transfer-cost", "command-memory", "resident-day", "fleet-sizes", "goodput", "features"),
-    "job-times-gpus",
+    *("job-times-gpus", "servers"),
 )
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 WRITTEN = (
     *("job-times", "job-times-large", "job-times-gpus", "goodput", "lasers", "executor", "jobs"),
-    *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs"),
+    *("transfer-cost", "transfers", "routes", "pair", "quiet", "programs", "servers"),
 )
 """Subjects whose tables the manual keeps. Measure all of them again for each release."""
 
