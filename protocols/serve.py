@@ -221,7 +221,10 @@ class ReplicaState(LastFieldOptional, frozen=True, array_like=True, tag="replica
     longest_ns: Nanoseconds | None = None
     """The greatest age, in real time, of a server's requests since the previous report."""
     log: Annotated[str, Meta(max_length=LOG_CHARS_MAX)] | None = None
-    """The end of a server's output with its secrets masked, or None if there is no news of it."""
+    """A server's output since the previous report, with its secrets masked, or else None.
+
+    The first report to another controller has the whole end of the output.
+    """
 
 
 # --- controller and clients -----------------------------------------------------------------------

@@ -20,7 +20,7 @@ from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
     from meshd.apps.serving.model_worker import ModelWorker
-    from meshd.apps.serving.servers.process import ServerProcess
+    from meshd.apps.serving.servers.interface import ServerProcess
     from meshd.core import RunShard
     from protocols.servers import ServerSpec
 

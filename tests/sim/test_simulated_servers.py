@@ -74,6 +74,22 @@ def test_a_fault_cuts_an_answer_and_the_server_starts_again(fault):
     assert (cut.code, cut.tokens, later.code, later.tokens) == ("replica-lost", 2, "", 1)
 
 
+def test_an_update_under_load_starts_with_the_replicas_that_the_load_needs():
+    cables = [{"between": ["g", name]} for name in "ab"]
+    serve = SERVE | {"from": "g", "on": ["a", "b"], "start": "3s", "concurrency": 1}
+    timeline = [
+        serve | {"compute": "100ms", "replicas_max": 2},
+        INFER | {"from": "g", "at": "5s", "count": 45, "rate_hz": 1.5},
+        serve | {"do": "update-model", "compute": "101ms", "replicas_max": 2, "at": "20s"},
+    ]
+    with Simulation(
+        {"members": list("gab"), "cables": cables, "timeline": timeline, "duration": "60s"}
+    ) as mesh:
+        mesh.run_for(38)
+        late = [each for each in mesh.requests() if each.sent_at > mesh.requests()[22].sent_at]
+    assert len(late) == 22 and max(times_of(each)[0] for each in late) < 0.5
+
+
 def test_the_cores_of_a_busy_server_count_as_load():
     timeline = [SERVE | {"compute": "1s", "cores": 3}, INFER | {"count": 2}]
     with Simulation(ALONE | {"node": {"slots": 8}, "timeline": timeline}) as mesh:

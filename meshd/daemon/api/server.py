@@ -311,22 +311,26 @@ async def _answer_or_close(
 ) -> None:
     """Run an app, and close its connection if it leaves a response unfinished.
 
-    Hypercorn keeps that connection open, so the client would wait for the rest for ever.
+    Hypercorn keeps that connection open, so the client would wait for the rest for ever. An app
+    that writes to a client which has left is cancelled.
     """
     is_unfinished = False
 
     async def note_progress(message: Message) -> None:
         nonlocal is_unfinished
-        await send(message)
+        try:
+            await send(message)
+        except OSError:
+            serving.cancel()
+            await trio.lowlevel.checkpoint()
         is_unfinished = message["type"] == "http.response.start" or message.get("more_body", False)
 
     try:
-        await app(scope, receive, note_progress)
+        with trio.CancelScope() as serving:
+            await app(scope, receive, note_progress)
     finally:
+        if is_unfinished and scope["http_version"] == "1.0":
+            with suppress(OSError):  # Such a client would take an orderly close for the end.
+                stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         if is_unfinished:
-            if (
-                scope["http_version"] == "1.0"
-            ):  # Its client would take an orderly close for the end.
-                with suppress(OSError):
-                    stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             await trio.aclose_forcefully(stream)

@@ -119,6 +119,21 @@ def masked_report(report: ResidentReport, values: Collection[str]) -> ResidentRe
     )
 
 
+def mask_piece(unfinished: str, text: str, values: Collection[str]) -> tuple[str, str]:
+    """Mask the next piece of a program's output, given the end that was held back before it.
+
+    Returns:
+        The masked text, and the end to hold back because it may be the start of a value.
+    """
+    if len(text) >= LOG_CHARS_MAX:  # The driver may have dropped what came before it.
+        unfinished = ""
+        text = mask_cut_start(text, values)
+    ready, unfinished = split_unfinished(unfinished + text, values)
+    if len(unfinished) > LOG_CHARS_MAX:
+        unfinished = mask_cut_start(unfinished[-LOG_CHARS_MAX:], values)
+    return mask(ready, values), unfinished
+
+
 def split_unfinished(text: str, values: Collection[str]) -> tuple[str, str]:
     """Split output into what can be masked now, and an end that may be the start of a value."""
     cut = len(text) - max((_overlap(text, value[:-1]) for value in _patterns(values)), default=0)

@@ -17,11 +17,9 @@ from meshd.scheduler.residents.bad_letters import suspects_after_failure
 from meshd.scheduler.residents.copy_rows import CopyRow, Version
 from meshd.scheduler.residents.rollback_reason import last_failed_run
 from meshd.scheduler.residents.secrets import (
-    mask,
-    mask_cut_start,
     mask_output,
+    mask_piece,
     remember,
-    split_unfinished,
 )
 from protocols.errors import InputError
 from protocols.resident import ERROR_CHARS_MAX, LOG_CHARS_MAX, Goal, ResidentOrder, ResidentState
@@ -294,16 +292,8 @@ class Supervisor:
 
     def log(self, text: str) -> None:
         """Add a program's output to its log, without its secrets."""
-        secrets = self.row.secrets
-        text = _encodable(text)
-        if len(text) >= LOG_CHARS_MAX:  # The driver may have dropped what came before it.
-            self._unfinished = ""
-            text = mask_cut_start(text, secrets)
-        ready, unfinished = split_unfinished(self._unfinished + text, secrets)
-        if len(unfinished) > LOG_CHARS_MAX:
-            unfinished = mask_cut_start(unfinished[-LOG_CHARS_MAX:], secrets)
-        self._unfinished = unfinished
-        self._append(mask(ready, secrets))
+        ready, self._unfinished = mask_piece(self._unfinished, _encodable(text), self.row.secrets)
+        self._append(ready)
 
     def _append(self, text: str) -> None:
         self.row.log = (self.row.log + text)[-LOG_CHARS_MAX:]

@@ -10,7 +10,7 @@ import msgspec
 import trio
 from trio.testing import memory_stream_pair
 
-from meshd.apps.serving.servers.process import ENDED, LINK_ERRORS, ServerProcess
+from meshd.apps.serving.servers.interface import ENDED, LINK_ERRORS, ServerProcess
 from meshd.base.units import parse_duration
 from meshd.core import RunShard
 from meshd.daemon.tasks import task_group

@@ -23,7 +23,7 @@ async def counts_of(fleet, name):
     return (await fleet.http.get(f"/models/{name}/counts")).json()
 
 
-async def test_requests_reach_the_server_unchanged_but_for_the_key(tmp_path):
+async def test_requests_reach_the_server_unchanged_but_for_the_key(tmp_path, capfd):
     async with open_fleet(tmp_path, "a") as fleet:
         http = fleet.http
         await fleet.serve("chat", "one", secrets={"TOKEN": SECRET})
@@ -55,6 +55,12 @@ async def test_requests_reach_the_server_unchanged_but_for_the_key(tmp_path):
             await lines.aclose()
         while not (await counts_of(fleet, "chat"))["left"]:  # noqa: ASYNC110
             await trio.sleep(0.05)
+
+        brief = {"model": "chat", "max_tokens": 1, "token_s": 0}
+        for _ in range(20):  # OpenAI's client, too, leaves without reading the end of the body.
+            async with http.stream("POST", "/v1/chat/completions", json=brief):
+                pass
+        assert "Traceback" not in capfd.readouterr().err
 
         await until(lambda: fleet.models.logs("chat"))
         [log] = fleet.models.logs("chat")

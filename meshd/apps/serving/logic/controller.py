@@ -239,6 +239,11 @@ class ModelController:
             for assignment in placement.assignments:
                 self.clients.setdefault(NodeId(assignment.place), Subscriber(Usage(), now))
 
+    def start_like(self, running: ModelController) -> None:
+        """Begin with the measured times and the number of replicas of the version that answers."""
+        self.lead_times = running.lead_times
+        self._inherited = tuple(ReplicaAssignment(a.place, a.stage) for a in running.assignments)
+
     def succeed(self, former: ModelController) -> None:
         """Take over the clients, handovers and lead times of the previous version."""
         self.lead_times = former.lead_times

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from meshd.apps.serving.logic.controller import ModelController
+from protocols.resident import LOG_CHARS_MAX
 from protocols.serve import ReplicaState
 from protocols.types import Instant, NodeId
 
@@ -27,11 +28,11 @@ class ServerLogs:
     def add(
         self, controller: ModelController, node: NodeId, state: ReplicaState, now: Instant
     ) -> None:
-        """Keep the log in a report, if that comes from one of a controller's replicas."""
+        """Keep the output in a report, if that comes from one of a controller's replicas."""
         version = controller.deployment
         if state.log and state.model == version.version_id and (node, 0) in controller.replicas:
             key = version.identity.number, node
-            self.by_replica.pop(key, None)
-            self.by_replica[key] = ReplicaLog(state.log, now)
+            earlier = self.by_replica.pop(key, ReplicaLog("", now)).text
+            self.by_replica[key] = ReplicaLog((earlier + state.log)[-LOG_CHARS_MAX:], now)
             if len(self.by_replica) > LOGS_MAX:
                 del self.by_replica[next(iter(self.by_replica))]

@@ -141,10 +141,10 @@ class VersionHandover:
             return running, wanted, outgoing
         if self.trial is None:
             self.trial = self._create(wanted)
+            self.trial.start_like(running)
             self._crashes = 0
         trial = self.trial
         trial.term = running.term
-        trial.lead_times = running.lead_times
         trial.clients = dict(running.clients)  # Without fixed places, replicas follow the clients.
         self._cede(running, trial, now)
         outgoing += trial.advance(now, is_announced=False)[0]

@@ -7,11 +7,11 @@ import tempfile
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Protocol
 
 import trio
 
 from meshd.apps.serving.model_workers import FOLDER
+from meshd.apps.serving.servers.interface import ENDED, ServerProcess
 from meshd.core import Event, ResidentLogged, ResidentStarted, RunResident, RunShard
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.tasks import task_group
@@ -20,22 +20,6 @@ from meshd.host.workers.resident_process import ResidentProcess, cannot_run
 from protocols.errors import MeshError
 from protocols.jobspec import ResidentSpec
 from protocols.servers import ServerSpec
-
-ENDED = "server-ended"
-"""The code of a server that has ended by itself."""
-
-LINK_ERRORS = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
-"""The errors with which a connection to a server is refused or breaks."""
-
-
-class ServerProcess(Protocol):
-    """A server that has been started. The simulator has a model of one."""
-
-    async def connect(self) -> trio.abc.Stream:
-        """Open a connection to the server, or raise one of `LINK_ERRORS`."""
-
-    async def take_cpu_seconds(self) -> float:
-        """Return the CPU time that the server has used since the last call."""
 
 
 @asynccontextmanager

@@ -13,7 +13,8 @@ from meshd.apps.serving.hosted_replica import HostedReplica
 from meshd.apps.serving.logic.server_health import ServerLoad
 from meshd.apps.serving.messenger import ModelMessenger
 from meshd.apps.serving.model_workers import fetched_blobs
-from meshd.apps.serving.servers.process import ENDED, LINK_ERRORS, ServerProcess, open_server
+from meshd.apps.serving.servers.interface import ENDED, LINK_ERRORS, ServerProcess
+from meshd.apps.serving.servers.process import open_server
 from meshd.daemon.applications.streams import MeshStream
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.sandbox import origin_refusal
@@ -22,7 +23,7 @@ from meshd.host.adapters.timeouts import real_now
 from meshd.scheduler.jobs.coordinator.offers import options_of
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.residents.copy_rows import Version
-from meshd.scheduler.residents.secrets import mask_output, secrets_of
+from meshd.scheduler.residents.secrets import mask_output, mask_piece, secrets_of
 from protocols.errors import MeshError
 from protocols.jobspec import NO_OPTIONS
 from protocols.resident import LOG_CHARS_MAX
@@ -43,9 +44,6 @@ ALIVE_S = 0.2
 
 DRAIN_S = 600.0
 """Time for which an unloaded replica finishes its requests. OpenAI's clients wait as long."""
-
-LOG_NS = 2 * SECOND
-"""Minimum time between two reports that carry the log."""
 
 _STATUS = re.compile(rb"HTTP/1\.\d (\d{3})")
 """Pattern of the start of a response, with its status."""
@@ -73,9 +71,12 @@ class ServerReplica(HostedReplica):
         """The server, from its first passed health check until it is told to stop."""
         self._in_service = trio.CancelScope()
         """Cancel scope whose end stops a server that has been ready."""
+        self._secrets = secrets_of(load.server.job).values()
         self._log = ""
-        self._reported_log = (controller, "")
-        self._log_due_at = 0
+        self._unfinished = ""
+        """The end of the output, which is held back because it may be the start of a secret."""
+        self._unreported = 0
+        self._log_reader = controller
         self._cores = 0.0
         self._measured_at = real_now()
         self._computed_ns = 0
@@ -102,11 +103,7 @@ class ServerReplica(HostedReplica):
     def report(self) -> None:
         now = real_now()
         state = self._status(self._load.busy_ns(now), now)
-        state = replace(state, longest_ns=self._load.take_longest_ns(now))
-        if (self.controller, self._log) != self._reported_log and now >= self._log_due_at:
-            self._reported_log = self.controller, self._log
-            self._log_due_at = now + LOG_NS
-            state = replace(state, log=self._masked(self._log))
+        state = replace(state, longest_ns=self._load.take_longest_ns(now), log=self._take_log())
         self._messenger.send(self.controller, state)
 
     def failure_report(self, error: MeshError) -> ReplicaState:
@@ -114,14 +111,20 @@ class ServerReplica(HostedReplica):
         code = error.code
         if code == ENDED:
             code = "bad-model" if self.state == "loading" else "crashed"
-        report = super().failure_report(MeshError(code, self._masked(error.message)))
-        return replace(report, log=self._masked(self._log))
-
-    def _masked(self, text: str) -> str:
-        return mask_output(text, secrets_of(self._server.job).values())[-LOG_CHARS_MAX:]
+        report = super().failure_report(MeshError(code, mask_output(error.message, self._secrets)))
+        return replace(report, log=self._take_log())
 
     def _on_log(self, text: str) -> None:
-        self._log = (self._log + text)[-LOG_CHARS_MAX:]
+        ready, self._unfinished = mask_piece(self._unfinished, text, self._secrets)
+        self._log = (self._log + ready)[-LOG_CHARS_MAX:]
+        self._unreported += len(ready)
+
+    def _take_log(self) -> str | None:
+        """Return the output that the present controller has not been sent yet, if there is any."""
+        count = self._unreported if self.controller == self._log_reader else LOG_CHARS_MAX
+        self._unreported = 0
+        self._log_reader = self.controller
+        return self._log[-count:] if count else None
 
     # --- the process ------------------------------------------------------------------------------
 
