@@ -146,9 +146,8 @@ def infer(
     client = Client(home)
     if (kind := client.get(served_path(model))["kind"]) != "onnx":
         if (prompt is None) == (input_ is None) or output or rate or latest:
-            what = {"chat": "a language model", "server": "a server"}.get(
-                kind, "an embedding model"
-            )
+            names = {"chat": "a language model", "server": "a server"}
+            what = names.get(kind, "an embedding model")
             message = f"{model} is {what}: give either --prompt or --input"
             raise InputError("usage", f"{message}, and none of --out, --rate and --latest")
         text = prompt if input_ is None else read_user_text(input_, PROMPT_BYTES_MAX)

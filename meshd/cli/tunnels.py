@@ -283,6 +283,10 @@ def expose(
         )
     else:
         rows = client.get("/v1/tunnels/exposed")
+    _print_exposed(rows, json)
+
+
+def _print_exposed(rows: list[dict[str, Any]], json: bool) -> None:
     for row in rows:
         if "warning" in row:
             print_warning(f"{row['target']}: {row['warning']}")

@@ -10,6 +10,7 @@ from meshd.client.options.resident import FolderSize, Packages, SecretNames
 from protocols.servers import ServerSettings
 
 _DEFAULTS = ServerSettings()
+"""The settings whose values the help texts quote."""
 
 HttpPort = Annotated[
     int | None,

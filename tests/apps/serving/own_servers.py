@@ -52,6 +52,9 @@ class Fleet:
         server = await self.request_for(name, version, port, secrets, settings)
         return self.models.update(name, UpdateModelRequest(kind="server", server=server, **options))
 
+    def output(self, name):
+        return "".join(log.text for log in self.models.logs(name))
+
     def rows(self, name):
         return sorted((row.version, row.state) for row in self.models.served_model(name).replicas)
 

@@ -121,7 +121,7 @@ async def test_without_a_sandbox_a_server_never_takes_another_for_itself(tmp_pat
             await fleet.serve("assigned", "one")
             await fleet.serve("fixed", "two", port=str(port), settings={"http_port": port})
             assert await fleet.ask("assigned") == "one"
-            await until(lambda: "is not free" in fleet.models.served_model("fixed").message)
+            await until(lambda: "is not free" in fleet.output("fixed"))
 
 
 async def test_a_stopped_server_finishes_its_answer_and_leaves_nothing(tmp_path):
@@ -152,7 +152,7 @@ async def test_a_crash_never_looks_complete_and_repeats_only_what_has_not_begun(
         with pytest.raises(httpx.HTTPStatusError) as lost:
             await fleet.ask("once", crash_after=0)
         assert lost.value.response.status_code == 502
-        await until(lambda: fleet.models.served_model("once").code == "crashed")
+        await until(lambda: "exit code 3" in fleet.output("once"))
         assert (await counts_of(fleet, "once"))["begun"] == 0
 
 
@@ -167,7 +167,7 @@ async def test_requests_take_turns_and_avoid_a_sick_server_and_a_dead_node(tmp_p
         assert [(await counts_of(fleet, "chat"))["begun"] for _ in range(3)] == [2, 2, 2]
 
         await fleet.http.put("/models/chat/sick")
-        await until(lambda: "the status 503" in fleet.models.served_model("chat").message)
+        await until(lambda: "the status 503" in fleet.output("chat"))
         rows = fleet.models.served_model("chat").replicas
         silence(fleet.group, next(row.node_name for row in rows if row.state == "ready"))
         assert {await fleet.ask("chat", max_tokens=1) for _ in range(4)} == {"one"}

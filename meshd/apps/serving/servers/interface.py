@@ -1,4 +1,4 @@
-"""What a replica needs of a running server, which is a real process or the simulator's model."""
+"""The interface of a running server, which is a real process or the simulator's model."""
 
 from typing import Protocol
 

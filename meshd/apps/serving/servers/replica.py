@@ -111,6 +111,7 @@ class ServerReplica(HostedReplica):
         code = error.code
         if code == ENDED:
             code = "bad-model" if self.state == "loading" else "crashed"
+        self._on_log(f"[{error.message}]\n")
         report = super().failure_report(MeshError(code, mask_output(error.message, self._secrets)))
         return replace(report, log=self._take_log())
 
