@@ -56,7 +56,7 @@ def server_scenario(rng: Random, name: str, faults: Counter[str]) -> Scenario:
             link=LinkRules(isl=rng.choice(("none", "plus-grid")), min_elevation_deg=39.5),
         )
         model = replace(model, over=("g",), at="55s")
-        scope = FaultScope(hosts, (hosts,), 82, 82 + BUSY_S)
+        scope = FaultScope(hosts, ((hosts[0], hosts[1]),), 82, 82 + BUSY_S)
         clients: tuple[str, ...] = ("g",)
     else:
         hosts = ("a", "b", "c")[: rng.randint(1, 3)]
@@ -65,12 +65,7 @@ def server_scenario(rng: Random, name: str, faults: Counter[str]) -> Scenario:
         scenario = replace(scenario, members=clients, cables=tuple(map(Cable, edges)))
         model = replace(model, on=hosts, replicas=rng.randint(1, len(hosts)), at="3s")
         scope = FaultScope(clients, edges, 6, 6 + BUSY_S)
-    timeline: list[Action] = [_version(rng, model)]
-    timeline += [_client(rng, rng.choice(clients), scope) for _ in range(rng.choice((1, 1, 2)))]
-    for _ in range(rng.randint(0, 2)):
-        at = format_seconds(rng.uniform(scope.begin_s, scope.finish_s))
-        update = _version(rng, UpdateModel(**asdict(model)))
-        timeline.append(replace(update, healthy=rng.random() < 0.6, start_timeout="12s", at=at))
+    timeline = _work(rng, model, clients, scope)
     for _ in range(0 if scenario.link.isl == "none" else rng.randint(0, 3)):
         kind = rng.choice(("crash", rng.choice(sorted(_FAULTS))))
         timeline += _FAULTS[kind].draw(rng, scope)
@@ -84,6 +79,19 @@ def server_scenario(rng: Random, name: str, faults: Counter[str]) -> Scenario:
         liveness=Liveness(f"{end_s}s", f"{RECOVERY_S}s"),
         sample_every=f"{end_s + RECOVERY_S}s",
     )
+
+
+def _work(
+    rng: Random, model: ServeModel, clients: tuple[str, ...], scope: FaultScope
+) -> list[Action]:
+    """Generate the first version, one or two clients, and up to two updates."""
+    timeline: list[Action] = [_version(rng, model)]
+    timeline += [_client(rng, rng.choice(clients), scope) for _ in range(rng.choice((1, 1, 2)))]
+    for _ in range(rng.randint(0, 2)):
+        at = format_seconds(rng.uniform(scope.begin_s, scope.finish_s))
+        update = _version(rng, UpdateModel(**asdict(model)))
+        timeline.append(replace(update, healthy=rng.random() < 0.6, start_timeout="12s", at=at))
+    return timeline
 
 
 def _version(rng: Random, model: ServeModel) -> ServeModel:

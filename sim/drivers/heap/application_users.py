@@ -363,7 +363,7 @@ class ApplicationUsers:
         for version in (group.deployment.ordered for group in groups.own()):
             spec = version.spec
             cid = program_hash(version) if version.server else spec.parts[0].model
-            blob = b"" if version.server else host.blobs.get(cid)
+            blob = b"" if version.server else host.blobs.get(Cid(cid))
             if version.version_id in known or blob is None:
                 continue
             if version.server:

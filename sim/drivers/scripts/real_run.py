@@ -19,9 +19,7 @@ from typing import Any, NoReturn
 
 import trio
 
-from meshd.client import Mesh
 from meshd.client.machine import ClientMachine
-from meshd.client.mesh import mesh_on
 from meshd.daemon.up import first_error
 from meshd.demo.fleet import home_name
 from meshd.host.adapters.home_folder import RESIDENT_DATA
@@ -104,8 +102,8 @@ class RealRun(SteppedRun):
     def outcome_so_far(self) -> Outcome:
         return self.last_outcome or super().outcome_so_far()
 
-    def client_of(self, name: str) -> Mesh:
-        return mesh_on(_CallerMachine(), self.mesh.homes / home_name(name))
+    def computer_of(self, name: str) -> tuple[ClientMachine, Path]:
+        return _CallerMachine(), self.mesh.homes / home_name(name)
 
     def resident_data_of(self, name: str) -> Path:
         return self.mesh.homes / home_name(name) / RESIDENT_DATA

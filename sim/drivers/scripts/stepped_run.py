@@ -36,6 +36,7 @@ from sim.scenario.topology import Topology
 if TYPE_CHECKING:
     from meshd import client
     from meshd.base.program_styles import Style
+    from meshd.client.machine import ClientMachine
     from sim.drivers.programs.application_world import WorldApplications
     from sim.drivers.programs.client_bridge import SimulatedMachine
     from sim.drivers.programs.program_run import NodeProgram
@@ -75,9 +76,15 @@ class SteppedRun(ScenarioRunner, ABC):
         """The exception that has left the nodes in the middle of an event, or "" if none has."""
         self._programs_on: Counter[str] = Counter()
 
-    @abstractmethod
     def client_of(self, name: str) -> client.Mesh:
         """Return a blocking client of a node."""
+        from meshd.client.mesh import mesh_on
+
+        return mesh_on(*self.computer_of(name))
+
+    @abstractmethod
+    def computer_of(self, name: str) -> tuple[ClientMachine, Path | None]:
+        """Return the machine of a node's clients, and the home of its daemon if it has one."""
 
     @abstractmethod
     def resident_data_of(self, name: str) -> Path:
@@ -237,10 +244,8 @@ class HeapRun(SteppedRun):
         if self._machines:
             self._applications.loop.notice_caller()
 
-    def client_of(self, name: str) -> client.Mesh:
-        from meshd.client.mesh import mesh_on
-
-        return mesh_on(self.change(partial(self._machine_of, name)))
+    def computer_of(self, name: str) -> tuple[ClientMachine, None]:
+        return self.change(partial(self._machine_of, name)), None
 
     def resident_data_of(self, name: str) -> Path:
         return self._applications.program_data_of(self.mesh.world.host(name))
