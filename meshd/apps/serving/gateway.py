@@ -110,6 +110,8 @@ class ModelClient:
         """One-way delay from this node to each reachable node, in nanoseconds of mission time."""
         self.sessions: dict[int, Session] = {}
         self.liveness = Liveness[NodeId](UNANSWERED_MAX)
+        self.answering: set[NodeId] = set()
+        """The nodes that can skip a heartbeat, because a server's answer shows them alive."""
         self.users = 0
         """Number of requests that are currently using this client."""
         self.used_at = trio.current_time()
@@ -274,6 +276,7 @@ class ModelClient:
             if not self.users and (is_over or trio.current_time() > self.used_at + LINGER_S):
                 return
             if tick % LOCATE_EVERY == 0:
+                self.answering.clear()  # The stream of heartbeats would be closed as idle.
                 with suppress(NotFound):  # Follow a standby that has taken over.
                     self.controller = find_model(self.context, self.name).controller
                 version = spec.id if spec and self.is_replaced else None
@@ -294,7 +297,8 @@ class ModelClient:
         self._refusing = {node: end for node, end in self._refusing.items() if end > now}
         listed = {node for node, _ in self.directory.ready} if self.directory else set()
         awaited = {node for session in self.sessions.values() for node in session.nodes()}
-        nodes = sorted(awaited | (before & listed))
+        nodes = sorted((awaited - self.answering) | (before & listed))
+        self.answering.clear()
         round_trips = {node: self._heartbeat_ns(node) for node in nodes}
         count_heartbeats(self.liveness, round_trips)
         for node in nodes:

@@ -57,6 +57,9 @@ TICKETS_MAX = 4_096
 PACKET_LIFETIME_NS = 30 * SECOND
 """Real time after which the mesh discards an undelivered packet of a stream."""
 
+HTTP_ACK_DELAY_NS = SECOND
+"""Delay of acknowledgements on the streams to servers, so that one covers many streamed tokens."""
+
 DATAGRAMS_HELD_MAX = 256
 """Number of packets held for a next hop at which a node drops its own datagrams for that hop."""
 
@@ -528,6 +531,8 @@ class MeshStreams:
         return [each for each in streams if each.error is None and each.target.service in services]
 
     def _add(self, node: NodeId, connection: Connection, target: Target) -> MeshStream:
+        if target.service == "http":
+            connection.ack_delay_ns = HTTP_ACK_DELAY_NS
         stream = MeshStream(self, node, connection, target)
         self._streams.setdefault(node, {})[connection.stream] = stream
         self._nursery.start_soon(self._run_stream, stream)

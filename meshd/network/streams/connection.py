@@ -158,6 +158,8 @@ class Connection:
         """
         self.ticket = ticket
         """The ticket that accompanies `target`; None once the peer has replied."""
+        self.ack_delay_ns = ACK_DELAY_NS
+        """Delay of the acknowledgements after the first. Both endpoints must have the same."""
         self._heard_at = self._last_sent_at = now
         # Sending
         self._unsent = bytearray()
@@ -270,7 +272,8 @@ class Connection:
         elif segment.target is None:
             return
         is_large = len(segment.data) > SEGMENT_BYTES_MAX // 8
-        due = now + (0 if segment.fin else LARGE_ACK_DELAY_NS if is_large else ACK_DELAY_NS)
+        delay_ns = self.ack_delay_ns if self._reported_ack else ACK_DELAY_NS
+        due = now + (0 if segment.fin else LARGE_ACK_DELAY_NS if is_large else delay_ns)
         self._ack_at = min(due, self._ack_at or due)
 
     def retransmit_all(self) -> None:
@@ -310,7 +313,8 @@ class Connection:
 
     def _timeout_ns(self, timeouts: int) -> Duration:
         """Return the retransmission timeout, with the time of two segments on a thin route."""
-        return self._rtt.timeout_ns(timeouts) + round(2 * THIN_SEGMENT_BYTES * self.thin_byte_ns)
+        timeout_ns = self._rtt.timeout_ns(timeouts) + self.ack_delay_ns - ACK_DELAY_NS
+        return timeout_ns + round(2 * THIN_SEGMENT_BYTES * self.thin_byte_ns)
 
     def _window_bytes(self) -> float:
         """Return the congestion window. On a thin route, a full one would expire in its queue."""

@@ -128,3 +128,17 @@ def test_a_peer_that_ignores_the_window_fills_no_memory() -> None:
     for offset in range(0, 2 * WINDOW_BYTES, SEGMENT_BYTES_MAX):
         far.on_segment(Segment(1, offset, bytes(SEGMENT_BYTES_MAX), False, 0, 0), SECOND)
     assert sum(map(len, iter(far.read, b""))) == WINDOW_BYTES
+
+
+def test_one_late_acknowledgement_covers_many_tokens_and_causes_no_retransmission() -> None:
+    client, server = Connection(1, None, 0), Connection(1, None, 0)
+    client.ack_delay_ns = server.ack_delay_ns = SECOND
+    acknowledged_at = []
+    for now in range(0, 3 * SECOND, 100 * MILLISECOND):
+        server.write(b"token")
+        [segment] = server.poll(now)
+        client.on_segment(segment, now)
+        for acknowledgement in client.poll(now):
+            server.on_segment(acknowledgement, now)
+            acknowledged_at.append(now // MILLISECOND)
+    assert acknowledged_at == [200, 1_300, 2_400]

@@ -89,6 +89,7 @@ class Exchange:
             while (event := self._http.next_event()) is h11.NEED_DATA:
                 self._http.receive_data(await self.stream.receive_some())
                 self._heard_at = trio.current_time()
+                self._client.answering.add(self.stream.node)
         except h11.RemoteProtocolError as error:
             raise MeshError(REPLICA_LOST, f"its answer is cut or is not HTTP ({error})") from None
         return event
