@@ -29,6 +29,9 @@ class ClientMachine:
     hash_seed = ""
     """The `PYTHONHASHSEED` of jobs that run a function, or "" to pass on that of this process."""
 
+    models_servers = False
+    """Whether a model replaces a user's server, which then needs no image and no packages."""
+
     def monotonic(self) -> float:
         """Return the seconds since an arbitrary instant."""
         return time.monotonic()

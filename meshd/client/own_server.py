@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -73,6 +74,11 @@ def _build_program(
     warn: Callable[[str], None],
 ) -> BuiltJob:
     arguments = {key: given[key] for key in given if key in ResidentOptions.__annotations__}
+    software = [key for key in ("image", "requirements") if arguments.get(key)]
+    if software and client.machine.models_servers:
+        # Their names join the command, so that a change of them is still an update.
+        names = [f"{key}={arguments.pop(key)}" for key in software]
+        work = replace(work, program=[*(work.program or ["image"]), *names])
     if work.table:
         arguments.setdefault("env", {})
         table = ResidentProject(work.table, work.folder, work.program, nodes, {}, arguments)

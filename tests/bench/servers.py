@@ -37,8 +37,8 @@ CLIENTS = 8
 TOKENS = 40
 """Number of tokens in each answer of the language model."""
 
-TOKEN_S = 0.035
-"""CPU time that the language model should take for each token of one client, with its prompt."""
+TOKEN_S = 0.03
+"""CPU time that the language model should take for each token, with its prompt."""
 
 REQUESTS = 300
 """Number of requests in a turn with the trivial server."""
@@ -237,8 +237,8 @@ def _trivial(folder: Path) -> Table:
     return table
 
 
-def _language_model(folder: Path) -> tuple[str, Table]:
-    """Deepen a model until a token takes `TOKEN_S`, and compare the set-ups with it."""
+def _language_model(folder: Path, clients: int) -> tuple[str, Table]:
+    """Deepen a model until a token for some clients takes `TOKEN_S`, and compare the set-ups."""
     model = folder / "model.gguf"
     command = partial(llama_server.llama_command, model, slots=CLIENTS)
     layers = 1
@@ -247,7 +247,7 @@ def _language_model(folder: Path) -> tuple[str, Table]:
         layers = math.ceil(layers * TOKEN_S / token_s)
         llama_server.write_llama(model, 512, layers)
         with direct(command) as alone:
-            token_s = cost_of(partial(tokens, clients=1), alone).server_s
+            token_s = cost_of(partial(tokens, clients=clients), alone).server_s
     with all_set_ups(folder, command, model, llama_server.installation()) as ways:
         costs = in_turns(tokens, ways)
     titles = ("server (ms)", "the rest (ms)", "server's share", "to direct", "tokens a second")
@@ -257,16 +257,17 @@ def _language_model(folder: Path) -> tuple[str, Table]:
         figures = (server_s * 1e3, others_s * 1e3, *ratios)
         table.add_row(name, *(f"{each:.2f}" for each in figures), f"{1 / delay_s:.1f}")
     size = f"{model.stat().st_size / 1e6:.0f} MB"
-    return f"The model has {size}, and takes {token_s * 1e3:.0f} ms a token for one client.", table
+    whom = "one client" if clients == 1 else f"{clients} clients"
+    return f"This model has {size}, and takes {token_s * 1e3:.0f} ms a token for {whom}.", table
 
 
 def show(console: Console) -> None:
     """Print the cost of a token of llama-server, and that of a chunk and of a request."""
     if llama_server.PROGRAM is None:
         console.print(f"The table of tokens is missing: {llama_server.MISSING}.")
-    else:
+    for clients in (1, CLIENTS) if llama_server.PROGRAM else ():
         with tempfile.TemporaryDirectory(prefix="ms-") as folder:
-            sentence, table = _language_model(Path(folder))
+            sentence, table = _language_model(Path(folder), clients)
         console.print(sentence, highlight=False)
         console.print(table)
     with tempfile.TemporaryDirectory(prefix="ms-") as folder:

@@ -78,6 +78,8 @@ def describe(kind: types.Type) -> str:
     match kind:
         case types.BoolType():
             return "bool"
+        case types.Metadata(type=described):
+            return describe(described)
         case types.StructType(cls=record):
             return f"`{record.__name__}`"
         case types.TupleType(item_types=items):

@@ -162,3 +162,14 @@ def test_a_project_with_a_real_server_is_rehearsed(tmp_path, program, tokens):
         text, seconds = asking.results["g"]
         assert len(text.split()) == tokens
         assert seconds == pytest.approx(0.9 + tokens / 10, abs=0.2)
+
+
+@pytest.mark.parametrize("key", ['with = ["no-such-package"]', 'image = "./no-such-image.tar"'])
+def test_a_rehearsal_needs_neither_packages_nor_an_image(tmp_path, key):
+    (tmp_path / "pyproject.toml").write_text(PROJECT + key)
+    with Simulation(ALONE, allow_commands=True) as mesh:
+        mesh.run_for(1)
+        mesh.client("a").apply(tmp_path)
+        mesh.do("infer", source="a", model="chat", tokens=2)
+        mesh.run_for(4)
+        assert [(each.code, each.tokens) for each in mesh.requests()] == [("", 2)]

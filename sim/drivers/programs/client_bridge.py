@@ -58,6 +58,7 @@ class SimulatedMachine(ClientMachine):
 
     long_poll_s = LONG_POLL_S
     hash_seed = "1"
+    models_servers = True
 
     def __init__(self, shared: WorldApplications, host: Host, advance: Advance) -> None:
         self.name = host.name

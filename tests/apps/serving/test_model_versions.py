@@ -39,6 +39,16 @@ def test_a_version_that_one_side_has_loaded_is_not_rolled_back() -> None:
     assert failed.merged(ordered.ordered) == ordered.ordered.merged(failed) == ordered.ordered
 
 
+def test_a_dismissed_standby_that_knows_the_term_starts_no_further_one() -> None:
+    term = ControlTerm(1, 5, ORIGIN, ORIGIN)
+    origin = ControllerGroup(ORIGIN, SavedGroup(with_update(version(1), version(2)), term))
+    dismissed = ControllerGroup(STANDBY, SavedGroup(version(1), term))
+    ((_, reply),) = dismissed.on_state(ORIGIN, ControlState(term, is_reply=False))
+    if reply.deployment:
+        origin.on_deployment(reply.term, msgspec.msgpack.decode(reply.deployment, type=Deployment))
+    assert origin.term == term
+
+
 def test_an_update_spreads_although_a_later_term_lacks_it() -> None:
     ordered = with_update(version(1), version(2))
     origin = ControllerGroup(ORIGIN, SavedGroup(ordered, ControlTerm(1, 2, ORIGIN, ORIGIN)))

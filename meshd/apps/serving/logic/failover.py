@@ -143,7 +143,7 @@ class ControllerGroup:
             self._peers.pop(node, None)
         elif node in self._peers or len(self._peers) < PEERS_MAX:
             self._peers[node] = state.term
-        return [] if state.is_reply else [(node, self._state_for(node, is_reply=True))]
+        return [] if state.is_reply else [(node, self._state_for(node, state.term, is_reply=True))]
 
     def advance(self, mesh: MeshView, now: Instant) -> Outgoing:
         """Take over, hand over or appoint standbys if necessary, and return the messages due.
@@ -167,7 +167,7 @@ class ControllerGroup:
         watched = self.term.controller if self.is_member else None
         due = (node for node, term in self._peers.items() if term != self.term or node == watched)
         reachable = (node for node in due if mesh.round_trip_ns(node) is not None)
-        return [(node, self._state_for(node, is_reply=False)) for node in reachable]
+        return [(n, self._state_for(n, self._peers[n], is_reply=False)) for n in reachable]
 
     def _watch_controller(self, mesh: MeshView) -> None:
         """Count a heartbeat, and take over if the controller has failed.
@@ -226,9 +226,12 @@ class ControllerGroup:
         for node in former[: max(0, len(self._peers) - PEERS_MAX)]:
             del self._peers[node]
 
-    def _state_for(self, node: NodeId, *, is_reply: bool) -> ControlState:
-        """Build the message for a peer. A heartbeat has neither deployment nor placement."""
-        is_behind = self._peers.get(node) != self.term
+    def _state_for(self, node: NodeId, term: ControlTerm | None, *, is_reply: bool) -> ControlState:
+        """Build the message for a peer that has last reported `term`.
+
+        A heartbeat has neither deployment nor placement.
+        """
+        is_behind = term != self.term
         needs_deployment = is_behind and node in self.term.members
         return ControlState(
             self.term,
