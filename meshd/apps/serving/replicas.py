@@ -148,6 +148,7 @@ class LoadedPart(HostedReplica):
 
     async def _serve(self) -> None:
         spec = self._spec
+        assert spec.kind != "server"
         part = self._spec.parts[self._stage]
         files = {MODEL_FILE: part.model} | ({WEIGHTS_FILE: part.weights} if part.weights else {})
         advertised = accelerators_in(self._context.node.config.features)

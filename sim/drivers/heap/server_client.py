@@ -51,7 +51,7 @@ async def ask_server(
     headers = [(b"host", b"localhost"), (b"x-meshsim-request", request_id)]
     scope = {"method": "POST", "raw_path": b"/v1/completions", "query_string": b""}
     response = ServerResponse(relay, action.model, msgspec.json.encode(fields))
-    request_code: str = SOURCE_DOWN
+    request_code: str = SOURCE_DOWN.code
     try:
         await response(scope | {"type": "http", "headers": headers}, trio.sleep_forever, send)
         request_code = code

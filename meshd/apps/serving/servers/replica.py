@@ -1,5 +1,6 @@
 """Keep one replica of a user's HTTP server healthy, pass it requests, and drain it at the end."""
 
+import math
 import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -90,7 +91,7 @@ class ServerReplica(HostedReplica):
         async with task_group() as tasks:
             tasks.start_soon(self._serve, tasks.cancel_scope)
             with self.lease:
-                await trio.sleep_forever()
+                await trio.sleep(math.inf)
             if self._process is None:
                 tasks.cancel_scope.cancel()
             self._in_service.deadline = trio.current_time() + DRAIN_S
@@ -169,10 +170,10 @@ class ServerReplica(HostedReplica):
                 self._wait = f"{self._context.node.config.name}: {self._explain(status)}"
                 await self._measure(process)
                 await trio.sleep(STARTING_CHECK_S)
-            self._wait = ""
-            return
-        message = f"the server was not healthy within {settings.start_timeout_s:g} s"
-        raise MeshError(ENDED, f"{message}: {self._explain(status)}")
+        if not _is_healthy(status):
+            message = f"the server was not healthy within {settings.start_timeout_s:g} s"
+            raise MeshError(ENDED, f"{message}: {self._explain(status)}")
+        self._wait = ""
 
     async def _watch(self, process: ServerProcess) -> None:
         """Check the server's health and measure its CPU time, until it fails."""

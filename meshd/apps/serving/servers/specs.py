@@ -26,8 +26,8 @@ def requested_server(context: DaemonContext, request: ServeRequest) -> ServerSpe
     if request.kind != "server":
         raise InputError("bad-service", "only a model of the kind 'server' has a 'server'")
     if request.accelerator != ANY_ACCELERATOR:
-        message = t"a server chooses its own hardware; replace <--accelerator> with <--gpus>"
-        raise InputError("bad-service", keyed(message))
+        advice = t"a server chooses its own hardware; replace <--accelerator> with <--gpus>"
+        raise InputError("bad-service", keyed(advice))
     others = request.memory_mb, request.gpus, request.gpu_memory_mb
     if any((*others, request.vocabulary, request.context)):
         message = "a server has no vocabulary or context, and its limits belong in its 'spec'"
