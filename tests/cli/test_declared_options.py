@@ -13,8 +13,10 @@ from meshd.client.project.option_keys import GROUPS
 from meshd.client.resident_program import ResidentOptions
 from meshd.host.jobfiles.schema import Job, Placement, Region
 from protocols.jobspec import Limits, ResidentSpec
+from protocols.servers import ServerSettings
 
 TABLES = {
+    "settings": ServerSettings,
     "": Job,
     "limits": Limits,
     "placement": Placement,

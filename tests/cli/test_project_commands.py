@@ -43,7 +43,7 @@ def project(tmp_path, monkeypatch) -> Path:
         ("standing", 'program = "wc -c"', "program: expected `array`"),
         ("standing", 'existing = "yes"', "existing: expected `bool`"),
         ("model", "bits = 7", "bits: 7 is not one of"),
-        ("model", 'program = ["a.onnx"]', "program: expected `str`"),
+        ("model", "program = 3", "program: expected `str"),
     ],
 )
 def test_an_invalid_key_is_named_with_its_line(tmp_path, kind, line, message):
