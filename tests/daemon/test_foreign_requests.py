@@ -5,12 +5,14 @@ from functools import partial
 from itertools import product
 from pathlib import Path
 
+import msgspec
 import pytest
 import trio
 from msgspec.structs import replace
 
 from meshd.apps.serving.logic.tombstones import NAME_CONFLICT, REVOKED
 from meshd.apps.serving.models.package import package_onnx
+from meshd.apps.serving.schema import ServeRequest, ServerRequest
 from meshd.client import Job, Mesh, Placement
 from meshd.daemon.api.schema.jobs import RemoveJobRequest, SubmitJobRequest
 from meshd.examples import DIGITS
@@ -100,6 +102,24 @@ async def test_another_operator_cannot_stop_a_confined_model_in_our_name(two_ope
     assert "digits" in ours.kept
     ours.on_control_state(b.context.me, ControlState(forged, is_reply=False))
     assert not ours.kept
+
+
+async def test_another_operator_neither_learns_nor_chooses_a_server(two_operators) -> None:
+    a, b, c = two_operators
+    spec = {"name": "api", "kind": "command", "shards": [{"command": ["sleep", "60"]}]}
+    server = ServerRequest(spec, secrets={"TOKEN": "swordfish"})
+    await a.api.models.serve(ServeRequest("api", "server", server=server, operator="any"))
+    ours, bystander = (each.api.models.serving.controllers.groups for each in (a, b))
+    (group,) = ours.own()
+    stranger = c.context.me
+    claim = replace(group.term, number=9, controller=stranger, standbys=(a.context.me,))
+    assert not ours.on_state(stranger, ControlState(claim, is_reply=False))
+    assert group.term.controller == a.context.me
+
+    planted = replace(group.term, origin=b.context.me, controller=b.context.me)
+    state = ControlState(planted, False, msgspec.msgpack.encode(group.deployment))
+    assert not bystander.on_state(stranger, state) and not bystander.by_model
+    assert bystander.on_state(a.context.me, state) and bystander.by_model
 
 
 async def test_the_later_of_two_operators_models_keeps_their_name(two_operators, monkeypatch):

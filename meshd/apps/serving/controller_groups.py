@@ -159,8 +159,13 @@ class ControllerGroups:
         term = state.term
         if term.is_stopped and not self._may_stop(node, term):  # The reply ends its retransmission.
             return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
+        deployment = _parse_deployment(state) if state.deployment else None
+        known = self.by_model.get(term.model)
+        versions = filter(None, (deployment, known and known.deployment))
         if term.is_stopped:
             self.bury(term, state.reason or "")
+        elif not all(_may_share(context, each, node) for each in versions):
+            return []
         if term.model not in self.by_model:
             if not term.is_stopped and (tombstone := self.tombstones.get(term.model)):
                 return [(node, tombstone.message)]
@@ -169,12 +174,12 @@ class ControllerGroups:
             is_foreign = context.node.scheduler.runner.admission.refuses_operator_of(term.origin)
             is_welcome = context.config.accepts_remote_jobs and not is_foreign
             is_willing = is_welcome or term.origin == context.me
-            if not (state.deployment and is_willing and self._make_room()):
+            if not (deployment and is_willing and self._make_room()):
                 return []
-            saved = SavedGroup(_parse_deployment(state), term)
+            saved = SavedGroup(deployment, term)
             self.by_model[term.model] = ControllerGroup(context.me, saved)
-        elif state.deployment:
-            self.by_model[term.model].on_deployment(term, _parse_deployment(state))
+        elif deployment and _may_share(context, deployment, node):
+            self.by_model[term.model].on_deployment(term, deployment)
         group = self.by_model[term.model]
         return self._completed(group, group.on_state(node, state))
 
@@ -368,8 +373,18 @@ class _MeshView:
 
 
 def _can_read(context: DaemonContext, deployment: Deployment, node: NodeId) -> bool:
-    """Return whether a node understands all keys of a deployment, and so would enforce them."""
-    return not deployment.needs_v12 or V12 in advertised_by(context.node.cluster, node)
+    """Return whether a node may get a deployment, and would enforce all of its keys."""
+    is_recent = not deployment.needs_v12 or V12 in advertised_by(context.node.cluster, node)
+    return is_recent and _may_share(context, deployment, node)
+
+
+def _may_share(context: DaemonContext, deployment: Deployment, node: NodeId) -> bool:
+    """Return whether this node and another may control a model together.
+
+    Only one operator's nodes control a server, since they know its secrets and choose its command.
+    """
+    is_server = deployment.server or deployment.ordered.server
+    return not is_server or context.node.scheduler.ownership.has_say(node, context.me)
 
 
 def _may_copy(reader: CoverageReader, version: Deployment, node: NodeId) -> bool:

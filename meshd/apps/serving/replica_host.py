@@ -71,10 +71,12 @@ class ReplicaHost:
         if self._context.node.trust.is_revoked(controller):
             return
         if part is not None and not part.lease.cancel_called:
-            if part.controller == controller or (load.term, controller) > (
-                part.term,
-                part.controller,
-            ):
+            is_later = (load.term, controller) > (part.term, part.controller)
+            if isinstance(part, ServerReplica):  # Its controllers all belong to one operator.
+                is_later &= self._context.node.scheduler.ownership.has_say(
+                    controller, part.controller
+                )
+            if part.controller == controller or is_later:
                 part.controller = controller
                 part.term = load.term
                 part.lease.deadline = trio.current_time() + LEASE_S

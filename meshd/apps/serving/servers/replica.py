@@ -40,8 +40,8 @@ CHECK_S = 2.0
 CHECK_TIMEOUT_S = 10.0
 """Time after which a health check without an answer has failed."""
 
-ALIVE_S = 0.2
-"""Time for which a server must keep a new connection open, to show that it has not crashed."""
+ALIVE_S = 1.0
+"""Time for which a server that is too busy to answer must keep a connection, to count as alive."""
 
 DRAIN_S = 600.0
 """Time for which an unloaded replica finishes its requests. OpenAI's clients wait as long."""
