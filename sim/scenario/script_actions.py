@@ -59,7 +59,6 @@ def script_actions(scenario: Scenario, folder: Path) -> ScriptActions:
         return ScriptActions()
     first, *declared = scenario.script.split(" ")
     if first == CALLER:
-        declared += ["model-server"] * ("serve-model" in declared)
         return ScriptActions(frozenset(ACTIONS[word] for word in ACTIONS.keys() & declared))
     path = folder / scenario.script
     files = (path, *(path.parent / name for name in own_modules(path)))

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from meshd.apps.files.schema import WatchFolderRequest
-from meshd.apps.serving.schema import ServeRequest
+from meshd.apps.serving.schema import ServeRequest, ServerRequest
 from meshd.apps.tunnels.schema import ExposeRequest, SaveForwardsRequest
 from meshd.core import FilePublished, StandingLinkRequested
 from meshd.daemon.api.routes import Operation, control_app
@@ -83,6 +83,9 @@ async def answers(clock: SimClock, folder: Path) -> dict[str, httpx.Response]:
         (folder / "camera").mkdir()
         london.api.files.watch(WatchFolderRequest(str(folder / "camera")))
         await london.api.models.serve(ServeRequest("m", "onnx", [(part, None)], 64, on=["Sydney"]))
+        await london.api.models.serve(
+            ServeRequest("s", "server", server=ServerRequest(PROGRAM), on=["Sydney"])
+        )
         london.api.tunnels.expose(ExposeRequest(["80"]))
         await london.api.tunnels.save(SaveForwardsRequest(["0:Sydney:80"]))
         fleet.kill("Sydney")
@@ -100,7 +103,7 @@ async def get_all(daemon: Daemon) -> dict[str, httpx.Response]:
     async with httpx.AsyncClient(transport=transport, base_url="http://meshd") as client:
         return {
             operation.path: await client.get(
-                operation.path.replace(":path", "").format(**ids),
+                operation.path.replace("{model}/logs", "s/logs").replace(":path", "").format(**ids),
                 params=QUERIES.get(operation.path, ""),
             )
             for operation in OPERATIONS
@@ -131,4 +134,4 @@ def test_each_answer_is_of_the_type_that_its_handler_names(tmp_path: Path) -> No
                 check(operation, answer)
     empty = {path for path, answer in responses.items() if answer.content in (b"[]", b"")}
     without_numbers = "/v1/outages/catalog"  # synthetic satellites have no catalogue numbers
-    assert empty == {"/v1/mail", "/v1/jobs/{job}/logs", without_numbers}
+    assert empty == {"/v1/mail", "/v1/jobs/{job}/logs", "/v1/served/{model}/logs", without_numbers}

@@ -620,6 +620,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The request queue of a replica, or a daemon's queue for a language model, is full.",
             "Retry later, or raise `--replicas-max`.",
         ),
+        "bad-answer": (
+            "A served server or a daemon gave an answer that the command cannot read.",
+            "For a server, read `meshd model logs`, or call its own paths with an HTTP client.",
+        ),
         "replica-lost": (
             "A served server or its node failed during a request that could not be repeated.",
             "Send the request again if it may run twice, and read `meshd model logs`.",

@@ -209,9 +209,10 @@ class NodeMesh:
         if (isinstance(action, ResidentAction) or _is_server(action)) and self._setting.is_lazy:
             reason = f"without {ALL_WHOLE}"
         elif not self._is_prepared_for(action):
+            needed = "model-server" if _is_server(action) else word
             reason = (
                 f'unless the script spells the word out, as in do("{word}", **keys), '
-                f'or the mesh is made with Simulation(..., actions=["{word}"])'
+                f'or the mesh is made with Simulation(..., actions=["{needed}"])'
             )
         elif isinstance(action, ServeModel) and self.sky_operator:
             reason = "in a run with `publish-sky`: simulated models are placed under one sky"

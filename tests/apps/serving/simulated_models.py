@@ -5,16 +5,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from meshd.apps.serving.schema import ServeRequest
 from meshd.base.mesh_tables import Cable
 from protocols.jobspec import ANY_ACCELERATOR
-from protocols.types import SECOND
+from protocols.types import SECOND, Cid
 from sim.drivers.heap import application_users
 from sim.drivers.heap.discrete_event import NodeMesh, run_mesh
 from sim.drivers.scripts.scenario_runner import ScenarioRunner
 from sim.outcomes.outcome import Outcome
-from sim.scenario.actions import Action
+from sim.scenario.actions import Action, ServeModel
 from sim.scenario.schema import NodeRules, Scenario
 from sim.scenario.topology import build_topology
 
@@ -22,6 +23,10 @@ from sim.scenario.topology import build_topology
 def hosts_of(mesh: NodeMesh) -> list[str]:
     running = sorted(mesh.users.applications.running.items()) if mesh.users else []
     return [name for name, each in running if each.is_serving and each.serving.host.controllers()]
+
+
+_REQUEST_OF = application_users._request_of
+"""The function that `constrain` wraps, however often it is called."""
 
 
 def simulate(
@@ -45,10 +50,10 @@ def simulate(
 def constrain(monkeypatch: pytest.MonkeyPatch, **constraints: Any) -> None:
     """Give every model these constraints, whatever its action says. It may use any accelerator."""
 
-    def request(*arguments: Any, **given: Any) -> ServeRequest:
-        return ServeRequest(*arguments, **given | {"accelerator": ANY_ACCELERATOR} | constraints)
+    def request(action: ServeModel, cid: Cid) -> ServeRequest:
+        return replace(_REQUEST_OF(action, cid), **{"accelerator": ANY_ACCELERATOR} | constraints)
 
-    monkeypatch.setattr(application_users, "ServeRequest", request)
+    monkeypatch.setattr(application_users, "_request_of", request)
 
 
 def triangle(**rules: Any) -> dict[str, Any]:

@@ -14,7 +14,7 @@ import trio
 from msgspec.structs import replace
 from tiny_decoders import WORDS, reference_logits, write_decoder
 
-from meshd.apps.serving import controllers, replicas, summaries
+from meshd.apps.serving import controllers, replica_host, replicas, summaries
 from meshd.apps.serving.models.package import package_decoder, package_onnx
 from meshd.apps.serving.schema import EndpointRequest, ListModelsRequest, ServeRequest
 from meshd.client import AsyncMesh, Mesh
@@ -123,7 +123,7 @@ async def test_limits_refuse_and_odd_messages_end_no_daemon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(controllers, "MODELS_MAX", 2)
-    monkeypatch.setattr(replicas, "REPLICAS_A_SLOT_MAX", 1)
+    monkeypatch.setattr(replica_host, "REPLICAS_A_SLOT_MAX", 1)
     monkeypatch.setattr(replicas, "QUEUED_MAX", 2)
     package = package_onnx(DIGITS / "digits.onnx")
     async with star(tmp_path, "a") as (group, station):

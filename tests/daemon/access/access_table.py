@@ -133,6 +133,7 @@ _REQUESTS = {
         "GET /v1/standing/{name}",
         "GET /v1/standing/{name}/results",
         "GET /v1/served/{model}",
+        "GET /v1/served/{model}/logs",
     ),
     "manage work narrowed": (
         "POST /v1/jobs/{job}/cancel",
