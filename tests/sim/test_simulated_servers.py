@@ -108,7 +108,7 @@ def test_keys_that_do_not_apply_are_named():
             mesh.do("serve-model", source="a", stages=1, server=True)
         with pytest.raises(ScenarioError, match="at most 1d"):
             mesh.do("serve-model", source="a", server=True, start_timeout="2d")
-        with pytest.raises(InputError, match=r'actions=\["serve-model"\]'):
+        with pytest.raises(InputError, match=r'actions=\["model-server"\]'):
             mesh.do("serve-model", source="a", server=True)
 
 
