@@ -161,7 +161,7 @@ class ControllerGroups:
             return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
         deployment = _parse_deployment(state) if state.deployment else None
         known = self.by_model.get(term.model)
-        versions = filter(None, (deployment, known and known.deployment))
+        versions = filter(None, (deployment, known.deployment if known else None))
         if term.is_stopped:
             self.bury(term, state.reason or "")
         elif not all(_may_share(context, each, node) for each in versions):
