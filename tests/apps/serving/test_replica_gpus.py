@@ -1,6 +1,7 @@
 """Replicas get GPUs from their nodes, in the simulator and with an imitated driver."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -160,8 +161,13 @@ async def test_a_worker_sees_only_its_own_gpu_and_never_falls_back_to_the_cpu(
     package = package_onnx(DIGITS / "digits.onnx")
 
     def visible_to_workers() -> list[str]:
-        workers = [each for each in psutil.Process().children() if "residents" in each.cwd()]
-        return sorted(each.environ()["CUDA_VISIBLE_DEVICES"] for each in workers)
+        """Skip a process that is starting or ending, and so has no variables of its own."""
+        visible = []
+        for each in psutil.Process().children():
+            with suppress(psutil.Error, KeyError):
+                if "residents" in each.cwd():
+                    visible.append(each.environ()["CUDA_VISIBLE_DEVICES"])
+        return sorted(visible)
 
     async def failure_of(name: str, **asked: Any) -> str:
         await station.api.models.serve(ServeRequest(name, **package.fields, **asked))
@@ -182,9 +188,15 @@ async def test_a_worker_sees_only_its_own_gpu_and_never_falls_back_to_the_cpu(
         monkeypatch.setattr(model_worker, "worker_command", lambda *_: list(hold(2_000, 60)))
         assert await failure_of("greedy", gpu_memory_mb=1_000) == "gpu-memory-limit"
         await station.api.models.serve(ServeRequest("slow", **package.fields, gpus=1))
-        await until(lambda: len(visible_to_workers()) == 2)
-        assert visible_to_workers()[1] in machine.uuids
-        machine.set(machine.uuids.index(visible_to_workers()[1]), "lost")
+        seen: set[str] = set()
+
+        def has_seen_both() -> bool:
+            seen.update(visible_to_workers())
+            return len(seen) == 2
+
+        await until(has_seen_both)
+        assert min(seen) == "" and max(seen) in machine.uuids
+        machine.set(machine.uuids.index(max(seen)), "lost")
         await until(lambda: station.api.models.served_model("slow").code == "gpu-shortage")
 
 
