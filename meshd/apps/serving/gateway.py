@@ -20,6 +20,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.network.forwarding.liveness import Liveness
 from protocols.errors import MeshError, NotFound
 from protocols.serve import (
+    NOT_LOADED,
     CacheMiss,
     Directory,
     Inferred,
@@ -439,7 +440,7 @@ class Gateway:
         for client in self._clients.values():
             if (session := client.sessions.get(reply.session)) is None:
                 continue
-            if isinstance(reply, Rejected) and reply.code == "not-loaded":
+            if isinstance(reply, Rejected) and reply.code == NOT_LOADED:
                 client.on_refused(node)
             else:
                 session.on_reply(node, reply)

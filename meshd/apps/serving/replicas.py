@@ -34,6 +34,7 @@ from protocols.errors import MeshError
 from protocols.features import accelerators_in
 from protocols.jobspec import ANY_ACCELERATOR
 from protocols.serve import (
+    NOT_LOADED,
     CacheMiss,
     CacheRows,
     DropCache,
@@ -194,7 +195,7 @@ class LoadedPart(HostedReplica):
         """
         queued = _Queued(node, work, real_now())
         if self.state != "ready" or isinstance(work, Infer) != (self._spec.kind == "onnx"):
-            return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
+            return reject(self._messenger, node, work, NOT_LOADED, "the model is not loaded here")
         is_full = len(self._queue) + len(self._running) >= QUEUED_MAX
         if is_full or self._queue.size + queued.size > QUEUED_BYTES_MAX:
             return reject(self._messenger, node, work, "replica-busy", "the request queue is full")

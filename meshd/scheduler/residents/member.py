@@ -39,7 +39,6 @@ from meshd.core.trust.trust import Trust
 from meshd.network.context import NodeContext
 from meshd.network.courier import Courier
 from meshd.network.retries import RetryQueue
-from meshd.scheduler.jobs.coordinator.offers import options_of
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.timing import FETCH_NS
 from meshd.scheduler.placement.constraints import advertised_by
@@ -54,7 +53,7 @@ from meshd.scheduler.standing.courier import ANSWER_BACKOFF
 from meshd.scheduler.standing.origin import REFRESH_NS
 from protocols.features import needs_network, shares_network
 from protocols.gpus import NodeGpus
-from protocols.jobspec import NO_OPTIONS, JobSpec
+from protocols.jobspec import JobSpec
 from protocols.platforms import image_for
 from protocols.resident import (
     ResidentMessage,
@@ -402,8 +401,7 @@ class ResidentMember:
         if order.goal != "run" or order.spec is None:
             return None
         features = advertised_by(self._context.cluster, self._context.me)
-        options = options_of(order.spec, order.spec.shards[0], features)
-        return Version(order.version, order.spec, options or NO_OPTIONS)
+        return Version.for_node(order.version, order.spec, features)
 
     def _evict_tombstone(self, kept: CopyRow | None) -> list[Effect]:
         """Forget the oldest removed program if there is no room for another record."""

@@ -21,12 +21,10 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.sandbox import origin_refusal
 from meshd.daemon.tasks import task_group
 from meshd.host.adapters.timeouts import real_now
-from meshd.scheduler.jobs.coordinator.offers import options_of
 from meshd.scheduler.placement.constraints import advertised_by
 from meshd.scheduler.residents.copy_rows import Version
 from meshd.scheduler.residents.secrets import mask_output, mask_piece, secrets_of
 from protocols.errors import MeshError
-from protocols.jobspec import NO_OPTIONS
 from protocols.resident import LOG_CHARS_MAX
 from protocols.serve import NOT_LOADED, Load, ReplicaState
 from protocols.types import SECOND, Duration, NodeId
@@ -150,9 +148,8 @@ class ServerReplica(HostedReplica):
         context = self._context
         if refusal := origin_refusal(context.home, context.sandbox, [self.controller]):
             raise MeshError("command-not-allowed", refusal)
-        job = self._server.job
-        options = options_of(job, job.shards[0], advertised_by(context.node.cluster, context.me))
-        version = Version(0, job, options or NO_OPTIONS)
+        features = advertised_by(context.node.cluster, context.me)
+        version = Version.for_node(0, self._server.job, features)
         opening = context.laboratory.open_server or partial(open_server, context)
         async with (
             fetched_blobs(context, version.cids, self.controller),
