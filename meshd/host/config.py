@@ -308,6 +308,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Data rate that this node can sustain, such as `10Gb/s`. It only sizes the default of
     `transfer_memory_mb`, and limits no link.
     """
+    compress: bool = True
+    """Whether to compress the letters, logs, small blobs and other single messages that this node
+    sends on slow routes. A relay sees their lengths, which then depend on their content.
+    """
 
     @property
     def site(self) -> str:

@@ -220,6 +220,10 @@ class NodeConfig:
     """The limits on the results of all ordinary jobs here, and on those of each standing job."""
     transfer_memory_mb: int = TRANSFER_MEMORY_MB
     """The memory budget for data in flight, in mebibytes."""
+    compress: bool = True
+    """Whether the node compresses single payloads for slow routes."""
+    has_modelled_data: bool = False
+    """Whether the node runs in a simulation, whose made-up letters and files must not shrink."""
 
     @property
     def budget(self) -> TransferBudget:
@@ -335,6 +339,8 @@ class Node:
         self.forwarder = Forwarder(
             me, router, cluster, self.neighbours, encryption, _peek_seed(rng)
         )
+        self.forwarder.compressor.is_enabled = config.compress
+        self.forwarder.compressor.has_modelled_data = config.has_modelled_data
         self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(router, cluster))
         self.blobs = Blobs(context, is_standalone=config.instance is not None)
         self.files = PublishedFiles(

@@ -129,6 +129,7 @@ class PacketNode(Node):
             whole.encryption,
             whole.learning.seed,
         )
+        self.forwarder.compressor = whole.compressor
         self._machines = self._all_machines()
         self._use_only((*self._needed(), Part.ECHO, Part.REQUESTS))
 

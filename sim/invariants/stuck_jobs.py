@@ -5,6 +5,7 @@ import msgspec
 import protocols
 from meshd.core import OwnerKind
 from meshd.network.forwarding.batching import PARCEL_PORT
+from meshd.network.forwarding.compression import expanded
 from meshd.node.node import Node
 from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.states import JobStatus
@@ -93,6 +94,7 @@ class StuckJobs:
         if port == PARCEL_PORT:
             parts = protocols.PARCEL.decode(payload).parts
             return all(self._owns_payload(part.port, part.payload, ends) for part in parts)
+        payload = expanded(port, payload)
         if port == BLOB_PORT:
             held = ((node, cid) for node in ends for cid in node.blobs.holds.owners)
             return any(_names(payload, cid) and self.count_holds(node, cid) for node, cid in held)

@@ -8,7 +8,8 @@ and `failure_detector.py` detects dead links with heartbeats. `standing_links.py
 
 `Forwarder` implements store-and-forward with custody transfer: it keeps each packet (`custody.py`)
 until the next hop acknowledges it. Under load it combines small payloads into one packet
-(`batching.py`). `echo.py` answers pings.
+(`batching.py`), and for a slow route it compresses them (`compression.py`). `echo.py` answers
+pings.
 
 `flow_control.py` moves packets through the queue (`fair_queue.py`) and the send window (`lanes.py`)
 of their next link. `full_links.py` tracks the queues that persist, and `detours.py` avoids them.

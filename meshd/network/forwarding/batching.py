@@ -39,7 +39,7 @@ A payload that can wait for the next pass must not be lost with one that cannot.
 """
 
 SMALL_BYTES = 4_096
-"""Size of the largest payload that may be batched. Larger payloads are sent immediately."""
+"""Size before compression of the largest payload that may be batched. Others are sent at once."""
 
 FULL_BYTES = 64 * 1_024
 """Total payload size at which a batch is sent without waiting for its deadline."""
@@ -130,11 +130,14 @@ class PayloadBatcher:
 
     # --- at the source ----------------------------------------------------------------------------
 
-    def add(self, offer: PayloadOffered, held_count: int, now: Instant) -> list[PayloadOffered]:
+    def add(
+        self, offer: PayloadOffered, held_count: int, now: Instant, plain_bytes: int = 0
+    ) -> list[PayloadOffered]:
         """Add an outgoing payload to a batch, or pass it through if it should not be delayed.
 
         Args:
             held_count: The number of packets currently in this node's custody.
+            plain_bytes: The payload's size before compression, if that is larger.
 
         Returns:
             What to send now: the payload itself, a parcel that it has filled, or an empty list if
@@ -146,7 +149,8 @@ class PayloadBatcher:
         thin_ns = self._thin_wait_ns(offer.destination, now)
         wait_ns = max(self._wait_ns(held_count), thin_ns)
         is_burst = self._continues_burst(offer, now)
-        if not (wait_ns or is_burst or lane in self._batches) or not self._may_wait(offer):
+        has_reason = wait_ns or is_burst or lane in self._batches
+        if not has_reason or plain_bytes > SMALL_BYTES or not self._may_wait(offer):
             # A report must not overtake the blobs that were pushed for it.
             return [self._pack(lane, now), offer] if thin_ns and lane in self._batches else [offer]
         if self._expires_apart(offer, lane, now):

@@ -62,7 +62,7 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         plan: ContactPlan | None,
         options: EnvironmentOptions,
     ) -> None:
-        super().__init__(clock, pool, FixedPlan(plan), records_passes=False)
+        super().__init__(clock, pool, FixedPlan(plan), records_passes=False, has_modelled_data=True)
         self.run_seed = seed
         self.options = options
         self.medium = Medium(seed, plan, options.loss, truth=options.truth)

@@ -1,0 +1,165 @@
+"""Compresses single payloads for slow routes with Zstandard, and expands those that arrive.
+
+A relay sees the length of a payload, and a compressed length depends on the content, as in CRIME
+and BREACH. Each payload is therefore a frame of its own, and only listed messages are compressed.
+"""
+
+from compression import zstd
+from dataclasses import dataclass, replace
+from typing import Any
+
+import protocols
+from meshd.base.resident_variables import SECRETS_VARIABLE
+from meshd.cluster.directory import LatticeDirectory
+from meshd.core import Effect, PayloadArrived, PayloadOffered
+from meshd.core.refusals import refusal
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.route_rates import THIN_BPS, RouteRates
+from meshd.routing.router import Router
+from protocols.blob import BLOB_PORT, Chunk
+from protocols.bounds import PAYLOAD_BYTES_MAX, PUSHED_BYTES_MAX
+from protocols.codecs import Codec
+from protocols.errors import ProtocolError
+from protocols.features import V12
+from protocols.files import FILE_PORT, CopyOutputs, FileChanges, KeepCopies
+from protocols.job import Finished, InputsReady, LogOutput, Offer
+from protocols.letter import Letter
+from protocols.resident import RESIDENT_PORT, ResidentOrder
+from protocols.runs import RunsReport
+from protocols.standing import ORDER_PORT, StandingOrder
+from protocols.types import MILLISECOND, Instant
+
+CODECS: dict[str, Codec[Any]] = {
+    "letter": protocols.LETTER,
+    "job": protocols.JOB,
+    BLOB_PORT: protocols.BLOB,
+    FILE_PORT: protocols.FILE,
+    ORDER_PORT: protocols.STANDING,
+    RESIDENT_PORT: protocols.RESIDENT,
+}
+"""The ports whose payloads may be compressed. Release 0.12.0 expands those of no other port."""
+
+MAGIC = b"\x28\xb5\x2f\xfd"
+"""The start of a Zstandard frame, with which no msgpack array begins."""
+
+PLAIN_BYTES_MIN = 256
+"""Size of the smallest payload that is compressed."""
+
+SAVED_BYTES_MIN = 128
+"""Smallest saving that counts beside a packet's header and acknowledgement."""
+
+RATE_BPS_MAX = 100e6
+"""Fastest route that gets compression. Saving a tenth of a payload there still repays the CPU."""
+
+SENDING_NS_MIN = 2 * MILLISECOND
+"""Shortest transmission that is worth an attempt, which takes about 50 µs even if it fails."""
+
+
+def may_compress(message: object) -> bool:
+    """Return whether a message is of a kind whose compressed length may be shown to relays."""
+    match message:
+        case Letter() | LogOutput() | RunsReport() | InputsReady():
+            return True
+        case FileChanges() | CopyOutputs() | KeepCopies():  # Every user may list published files.
+            return True
+        case Chunk():
+            return len(message.data) == message.size <= PUSHED_BYTES_MAX
+        case Offer():  # Any variable may be a secret, and a turn has the requests of other users.
+            return not (message.is_turn or (message.options and message.options.env))
+        case Finished():
+            return message.turn is None and message.turn_fault is None
+        case StandingOrder():
+            return not message.spec.env
+        case ResidentOrder(spec=spec) if spec is not None:
+            return SECRETS_VARIABLE not in (spec.env or {})
+    return False
+
+
+def is_modelled(message: object) -> bool:
+    """Return whether a message's data repeats eight bytes, as all that a simulator makes up do."""
+    match message:
+        case Letter(body=data) | Chunk(data=data):
+            return data.startswith(data[8:])
+    return False
+
+
+def expanded(port: str, payload: bytes, bytes_max: int = PAYLOAD_BYTES_MAX) -> bytes:
+    """Return a payload as its sender wrote it, whether or not it is compressed.
+
+    Raises:
+        ProtocolError: "bad-message" unless a compressed one is one sound frame within `bytes_max`.
+    """
+    if port not in CODECS or not payload.startswith(MAGIC):
+        return payload
+    window = {zstd.DecompressionParameter.window_log_max: PAYLOAD_BYTES_MAX.bit_length()}
+    decompressor = zstd.ZstdDecompressor(options=window)
+    try:
+        plain = decompressor.decompress(payload, bytes_max + 1)
+    except zstd.ZstdError as error:
+        raise ProtocolError("bad-message", f"a compressed payload is invalid: {error}") from None
+    if len(plain) > bytes_max:
+        raise ProtocolError("bad-message", f"a compressed payload exceeds {bytes_max} bytes")
+    if not decompressor.eof or decompressor.unused_data:
+        raise ProtocolError("bad-message", "a compressed payload is not exactly one frame")
+    return plain
+
+
+@dataclass(slots=True)
+class PayloadCompressor:
+    """Compresses a node's outgoing payloads where that pays, and expands its incoming ones."""
+
+    router: Router
+    rates: RouteRates
+    is_enabled: bool = True
+    """Whether outgoing payloads may be compressed. Incoming ones are always expanded."""
+    has_modelled_data: bool = False
+    """Whether the node is simulated, so that a repeated pattern stands for incompressible data."""
+    saved_sent_bytes: int = 0
+    """Bytes by which the payloads that this node has sent since its start have shrunk."""
+    saved_received_bytes: int = 0
+    """The same for the payloads that it has received."""
+
+    def compress(self, offer: PayloadOffered, now: Instant) -> PayloadOffered:
+        """Return an offer with its payload compressed, if that is safe and saves a tenth of it."""
+        size = len(offer.payload)
+        if not (self.is_enabled and offer.port in CODECS):
+            return offer
+        if not PLAIN_BYTES_MIN <= size <= PAYLOAD_BYTES_MAX:
+            return offer
+        rate_bps = self.rates.to_bps(offer.destination, now)
+        is_slow = rate_bps <= RATE_BPS_MAX and transmission_ns(size, rate_bps) >= SENDING_NS_MIN
+        if not (is_slow and self._allows(offer)):
+            return offer
+        payload = zstd.compress(offer.payload, level=6 if rate_bps < THIN_BPS else 3)
+        if size - len(payload) < max(SAVED_BYTES_MIN, size // 10):
+            return offer
+        self.saved_sent_bytes += size - len(payload)
+        return replace(offer, payload=payload)
+
+    def expand(self, effect: Effect, bytes_max: int) -> Effect:
+        """Return an arrival with its payload expanded, or its refusal. Other effects pass."""
+        if type(effect) is not PayloadArrived:
+            return effect
+        try:
+            plain = expanded(effect.port, effect.payload, bytes_max)
+        except ProtocolError as error:
+            return refusal(effect.source, error)
+        self.saved_received_bytes += max(0, len(plain) - len(effect.payload))
+        return effect if plain is effect.payload else replace(effect, payload=plain)
+
+    def _allows(self, offer: PayloadOffered) -> bool:
+        directory = self.router.directory
+        member = directory.members.get(offer.destination)
+        if member is None or V12 not in member.presence.features:
+            return False
+        # A lattice's router must read the nodes that a payload names, to add their sites.
+        ends = directory.me, offer.destination
+        if isinstance(directory, LatticeDirectory) and directory.node_sites.glue_for(
+            offer.payload, ends
+        ):
+            return False
+        try:
+            message = CODECS[offer.port].decode(offer.payload)
+        except ProtocolError:  # The destination reports it.
+            return False
+        return may_compress(message) and not (self.has_modelled_data and is_modelled(message))
