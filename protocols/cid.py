@@ -35,7 +35,12 @@ class Hasher:
 
     def cid(self) -> Cid:
         """Return the CID of all data supplied so far. More data may be added afterwards."""
-        return Cid("b" + b32encode(_HEAD + self._sha.digest()).decode().rstrip("=").lower())
+        return cid_of_digest(self._sha.digest())
+
+
+def cid_of_digest(digest: bytes) -> Cid:
+    """Return the CID of the blob that has this SHA-256 hash."""
+    return Cid("b" + b32encode(_HEAD + digest).decode().rstrip("=").lower())
 
 
 def cid_of(data: bytes | bytearray | memoryview) -> Cid:

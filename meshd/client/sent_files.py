@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from meshd.client.connection import Client, job_path
+from meshd.host.adapters.user_cache import cache_folder
 from meshd.host.jobfiles.content import BlobSet, Content
 from protocols.errors import InputError
 
@@ -48,7 +49,9 @@ def remember_files(accepted: dict[str, Any], blobs: BlobSet) -> None:
     files: dict[Path, _SentFile] = {}
     with suppress(OSError, RuntimeError):  # The latter means that the user has no home folder.
         for content, cid in blobs.sources.items():
-            for path, _, size in content.extents:
+            # Computed content, such as a plain layer, names the files from which it was made.
+            origins = [(path, 0, -1) for path, _ in content.file_sizes]
+            for path, _, size in (*content.extents, *origins):
                 if isinstance(path, Path) and path not in files:
                     status = path.stat()
                     whole = cid if size == content.size == status.st_size else None
@@ -78,7 +81,7 @@ def request_retry(client: Client, job: str) -> dict[str, Any]:
 
 def _record_of(job: dict[str, Any]) -> Path:
     name = hashlib.sha256(job.get("identity", job["job"]).encode()).hexdigest()[:32]
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd", "sent", name)
+    return cache_folder("sent") / name
 
 
 def _forget_oldest(folder: Path) -> None:

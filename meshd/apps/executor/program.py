@@ -37,7 +37,8 @@ main()
 def worker_program() -> bytes:
     """Return a zip application of the worker and cloudpickle.
 
-    The archive has no timestamps, so it keeps its CID and each node fetches it only once.
+    The archive has no timestamps, so it keeps its CID and each node fetches it only once. It is
+    not compressed, so that the next release's travels as a small difference.
     """
     sources = {"__main__.py": _MAIN.encode()}
     for name, package in ((PACKAGE, worker), ("cloudpickle", cloudpickle)):
@@ -47,5 +48,5 @@ def worker_program() -> bytes:
     archive = io.BytesIO()
     with zipfile.ZipFile(archive, "w") as program:
         for name, source in sources.items():
-            program.writestr(zipfile.ZipInfo(name), source, zipfile.ZIP_DEFLATED)
+            program.writestr(zipfile.ZipInfo(name), source)
     return archive.getvalue()

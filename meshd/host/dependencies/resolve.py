@@ -23,6 +23,7 @@ from meshd.base.distribution import install_command
 from meshd.base.intake.documents import format_toml
 from meshd.host.adapters.atomic_file import write_atomically
 from meshd.host.adapters.terminal import working
+from meshd.host.adapters.user_cache import UNUSED_S, cache_folder, remove_unused
 from meshd.host.dependencies.index_settings import IndexSettings, index_settings
 from meshd.host.dependencies.origins import (
     INDEX_OPTION,
@@ -44,11 +45,8 @@ from protocols.types import Cid
 RESOLVED_S = 3_600
 """Time for which a resolution is reused without asking the index for newer versions."""
 
-UNUSED_S = 14 * 86_400
-"""Time after which a wheel that has not been used is removed from the user's cache."""
-
-_FORMAT = 4
-"""Version of the layout of packed wheels. A cached resolution of another layout is not reused."""
+_FORMAT = 5
+"""Version of the layout of packed wheels. What the cache has in another layout is not reused."""
 
 _UNREAD_SETTINGS = "during settings discovery"
 """The words of the warning after which uv would go on without the indexes of a project."""
@@ -107,7 +105,7 @@ def resolve(
     requirements = [line for line in requirements if not INDEX_OPTION.fullmatch(line)]
     installed = installed_versions()
     inputs = (_FORMAT, sorted(requirements), python, platform, installed, settings.fingerprint)
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "meshd", "wheels")
+    cache = cache_folder("wheels")
     key = repr((inputs, _local_wheels(requirements))).encode()
     entry = cache / f"{hashlib.sha256(key).hexdigest()[:32]}.json"
     if (wheels := _read_entry(entry, RESOLVED_S)) is not None:
@@ -120,7 +118,7 @@ def resolve(
     except OSError as error:
         message = f"cannot keep wheels in {cache}: {error}; XDG_CACHE_HOME selects another folder"
         raise MeshError("unwritable-file", message) from None
-    _remove_unused(cache)
+    remove_unused(cache)
     return wheels
 
 
@@ -230,6 +228,7 @@ def _pack(distributions: list[Path], local: set[str], cache: Path) -> list[Resol
 
     def wheels_of(package: InstalledPackage) -> list[ResolvedWheel]:
         key = package.key(is_cached_by_uv=normalised(package.stem.partition("-")[0]) not in local)
+        key += f".{_FORMAT}"
         entry = cache / f"{key}.json"
         if (wheels := _read_entry(entry, UNUSED_S)) is None:
             wheels = [_stored(package, path) for path in package.pack(cache / key, on_packed)]
@@ -242,7 +241,7 @@ def _pack(distributions: list[Path], local: set[str], cache: Path) -> list[Resol
 
     with (
         working(f"packing {len(packages)} packages of {total >> 20:,} MiB") as advance,
-        ThreadPoolExecutor(os.cpu_count()) as threads,  # zstd releases the interpreter's lock.
+        ThreadPoolExecutor(os.cpu_count()) as threads,  # Hashing releases the interpreter's lock.
     ):
         return [wheel for wheels in threads.map(wheels_of, packages) for wheel in wheels]
 
@@ -364,10 +363,3 @@ def uv_program() -> str:
         return program
     message = f"requirements need uv; install it: {install_command('uv')}"
     raise MeshError("no-uv", message)
-
-
-def _remove_unused(cache: Path) -> None:
-    for path in cache.iterdir():
-        with suppress(OSError):
-            if time.time_ns() - path.stat().st_mtime_ns > UNUSED_S * 10**9:
-                shutil.rmtree(path) if path.is_dir() else path.unlink()

@@ -2,7 +2,8 @@
 
 uv has no command that only downloads wheels. Letting it install them, for the worker's platform,
 keeps its cache, its credentials and its checks of hashes. A packed wheel has no timestamps and no
-path of the caller's machine, so the same package always gets the same CID.
+path of the caller's machine, so the same package always gets the same CID. Its files are not
+compressed, which would hide how little the next version differs.
 """
 
 import hashlib
@@ -12,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from importlib.metadata import Distribution
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import NamedTuple
 
 from meshd.host.adapters.atomic_file import fsync_path, replacing_file
 from meshd.host.dependencies.shebangs import PLACEHOLDER, script_body
@@ -23,7 +24,7 @@ WHEEL_BYTES = BLOB_BYTES_MAX * 15 // 16
 """Size of the files after which a package continues in another wheel, so that each fits a blob."""
 
 _ZSTD_LEVEL = -1
-"""The level of Zstandard that packs PyTorch as well as zlib's lowest, and seven times as fast."""
+"""Level of Zstandard for files that fit a blob only if they are compressed."""
 
 _LOCAL_FILES = ("INSTALLER", "REQUESTED", "RECORD", "direct_url.json", "uv_cache.json")
 """The files in a `.dist-info` folder that describe one installation, and not the package."""
@@ -102,13 +103,14 @@ class InstalledPackage(NamedTuple):
         own = (f"{self.stem}.dist-info/", f"{self.stem}.data/")
         first = [member for member in self.members if member.name.startswith(own)]
         rest = deque(member for member in self.members if not member.name.startswith(own))
+        is_first_large = sum(member.content.size for member in first) > WHEEL_BYTES
         number = 1
         while number == 1 or rest:
             title = name if number == 1 else f"{name}_part{number}"
             wheel = Path(f"{prefix}.{number}.zip")
-            with replacing_file(wheel) as file, _new_archive(file) as archive:
+            with replacing_file(wheel) as file, zipfile.ZipFile(file, "w") as archive:
                 for member in first if number == 1 else _metadata(title, version):
-                    _add(archive, member, on_packed)
+                    _add(archive, member, on_packed, must_shrink=is_first_large)
                 room = WHEEL_BYTES if number == 1 else float("inf")
                 while rest and file.tell() + rest[0].content.size <= room:
                     _add(archive, rest.popleft(), on_packed)
@@ -119,10 +121,6 @@ class InstalledPackage(NamedTuple):
             fsync_path(wheel)
             yield wheel
             number += 1
-
-
-def _new_archive(file: BinaryIO) -> zipfile.ZipFile:
-    return zipfile.ZipFile(file, "w", zipfile.ZIP_ZSTANDARD, compresslevel=_ZSTD_LEVEL)
 
 
 def _metadata(name: str, version: str) -> list[_Member]:
@@ -151,13 +149,21 @@ def _member_name(path: Path, dist_info: Path) -> str:
 
 
 def _add(
-    archive: zipfile.ZipFile, member: _Member, on_packed: Callable[[int], None] = lambda size: None
+    archive: zipfile.ZipFile,
+    member: _Member,
+    on_packed: Callable[[int], None] = lambda size: None,
+    *,
+    must_shrink: bool = False,
 ) -> None:
-    """Add a file with its executable bit, but without its time."""
-    with archive.open(member.name, "w", force_zip64=member.content.size > 1 << 30) as packed:
+    """Add a file with its executable bit, but without its time. Compress it only if necessary."""
+    info = zipfile.ZipInfo(member.name)
+    if must_shrink or member.content.size > WHEEL_BYTES:
+        info.compress_type = zipfile.ZIP_ZSTANDARD
+        info.compress_level = _ZSTD_LEVEL
+    with archive.open(info, "w", force_zip64=member.content.size > 1 << 30) as packed:
         for chunk in member.content.chunks():
             on_packed(packed.write(chunk))
-    archive.getinfo(member.name).external_attr = member.mode << 16
+    info.external_attr = member.mode << 16
 
 
 def file_digest(path: Path) -> bytes:

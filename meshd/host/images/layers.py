@@ -27,7 +27,7 @@ class Layer:
     """A tar archive of changes to a file system, as the OCI image specification defines it."""
 
     content: Content
-    """The archive as the image stores it: plain, or compressed with gzip or zstd."""
+    """The archive: plain, or compressed with gzip or zstd."""
     diff_id: str = ""
     """The digest of the uncompressed archive, such as "sha256:9f86...", or "" if it is unknown."""
 
@@ -78,9 +78,14 @@ class DigestCheck:
         self._hash = hashlib.sha512() if digest.startswith("sha512:") else hashlib.sha256()
         self.update = self._hash.update
 
+    @property
+    def found(self) -> str:
+        """The digest of the bytes given to `update`."""
+        return f"{self._hash.name}:{self._hash.hexdigest()}"
+
     def verify(self, what: str) -> None:
-        """Raise "bad-image" unless the bytes given to `update` have the expected digest."""
-        if f"{self._hash.name}:{self._hash.hexdigest()}" != self._digest:
+        """Raise "bad-image" if a digest is expected, and the bytes have another."""
+        if self._digest and self.found != self._digest:
             message = f"{what} does not match its digest {self._digest}; save the image again"
             raise InputError("bad-image", message)
 
@@ -149,5 +154,4 @@ def layer_entries(layer: Layer, budget: ImageBudget) -> Iterator[tuple[TarInfo, 
                 pass
         while read(READ_BYTES):
             pass
-    if layer.diff_id:
-        digest.verify("an uncompressed layer")
+    digest.verify("an uncompressed layer")

@@ -16,8 +16,8 @@ from meshd.host.images.layers import (
     ImageBudget,
     Layer,
     checked_digest,
-    measure_layers,
 )
+from meshd.host.images.plain_layers import plain_layer
 from meshd.host.images.sources import FETCHED_ARCHITECTURES, FindFile, open_source
 from meshd.host.images.tar_stream import is_compressed
 from meshd.host.jobfiles.content import Content
@@ -43,12 +43,12 @@ _CONFIG_TYPES = (
 
 @dataclass(frozen=True, slots=True)
 class ImageFiles:
-    """An image for one platform, as lazy contents that are byte for byte those of its source."""
+    """An image for one platform, as lazy contents."""
 
     config: Content
     """The configuration. If it names no platform, that of the index has been added."""
     layers: tuple[Content, ...]
-    """The layers, lowest first."""
+    """The layers, lowest first, as `plain_layer` returns those that are compressed."""
     command: tuple[str, ...]
     """The command that the image runs by default: its `Entrypoint` followed by its `Cmd`."""
 
@@ -216,8 +216,7 @@ class _Catalog:
             message = f"{path} is larger than the limit of {DOCUMENT_BYTES_MAX >> 20} MiB"
             raise InputError("image-too-large", message)
         data = bytes(content)
-        if digest:
-            _verify(Content.of(data), digest, path)
+        _verify(Content.of(data), digest, path)
         return data
 
 
@@ -339,14 +338,19 @@ def _files(build: _Build, find: FindFile) -> ImageFiles:
     if len(build.layers) != len(diff_ids):
         message = f"it has {len(build.layers)} layers, but its configuration lists {len(diff_ids)}"
         raise InputError("bad-image", message)
-    layers = tuple(_required(find, path) for path, _ in build.layers)
-    ImageBudget(IMAGE_BYTES_MAX).spend(sum(layer.size for layer in layers))
-    for layer, (path, digest), diff_id in zip(layers, build.layers, diff_ids, strict=True):
-        if digest or not is_compressed(layer):
-            _verify(layer, digest or diff_id, path)
+    stored = [_required(find, path) for path, _ in build.layers]
+    budget = ImageBudget(IMAGE_BYTES_MAX)
+    budget.spend(sum(layer.size for layer in stored))
+    layers = []
+    for layer, (path, digest), diff_id in zip(stored, build.layers, diff_ids, strict=True):
+        if is_compressed(layer):
+            layers.append(plain_layer(Layer(layer, diff_id), _verify(layer, digest, path)))
+            budget.spend(layers[-1].size - layer.size)
         else:
-            measure_layers([Layer(layer, diff_id)])
-    return ImageFiles(Content.of(build.data), layers, build.config.entrypoint + build.config.cmd)
+            _verify(layer, digest or diff_id, path)
+            layers.append(layer)
+    command = build.config.entrypoint + build.config.cmd
+    return ImageFiles(Content.of(build.data), tuple(layers), command)
 
 
 def _required(find: FindFile, path: str) -> Content:
@@ -356,8 +360,10 @@ def _required(find: FindFile, path: str) -> Content:
     return content
 
 
-def _verify(content: Content, digest: str, path: str) -> None:
+def _verify(content: Content, digest: str, path: str) -> str:
+    """Return the digest of a file, which must be `digest` unless that is empty."""
     check = DigestCheck(digest)
     for chunk in content.chunks():
         check.update(chunk)
     check.verify(path[:200])
+    return check.found

@@ -17,7 +17,7 @@ from compression import zstd
 from contextlib import contextmanager
 from typing import Any
 
-from meshd.host.jobfiles.content import READ_BYTES, Content
+from meshd.host.jobfiles.content import READ_BYTES, Content, Extent
 from protocols.errors import InputError
 
 HEADER_BYTES_MAX = 1 << 16
@@ -46,6 +46,28 @@ def decompressed(content: Content) -> io.BufferedIOBase:
     file = io.BufferedReader(_ContentFile(content))
     decompressor = _decompressor(content)
     return decompressor(file) if decompressor else file
+
+
+class DecompressedRanges:
+    """Reads ranges of decompressed content without storing it. Ascending ranges take one pass."""
+
+    def __init__(self, content: Content) -> None:
+        self._content = content
+        self._idle: dict[int, io.BufferedIOBase] = {}
+        """The decompressor of the last range, by the offset at which it has stopped."""
+
+    def first(self, size: int) -> Content:
+        """Return the first `size` bytes as lazy content."""
+        return Content((Extent(self, 0, size),))
+
+    def read(self, offset: int, size: int) -> Iterator[bytes]:
+        start = next((at for at in self._idle if at <= offset), 0)
+        file = self._idle.pop(start, None) or decompressed(self._content)
+        with reporting_damage("a file of the image has changed, or"):
+            for _ in read_data(file.read, offset - start):
+                pass
+            yield from read_data(file.read, size)
+        self._idle = {offset + size: file}
 
 
 @contextmanager

@@ -6,9 +6,9 @@ import tempfile
 import weakref
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from protocols.bounds import BLOB_BYTES_MAX, FILE_BYTES_MAX, FILE_PART_BYTES
 from protocols.cid import Hasher
@@ -26,10 +26,16 @@ _SHORTER = "it became shorter while it was read"
 """The reason why a file that ends too early cannot be read."""
 
 
-class Extent(NamedTuple):
-    """A range of `size` bytes at `offset` in a file or in an in-memory byte string."""
+class ComputedSource(Protocol):
+    """Bytes that are neither in a named file nor in memory."""
 
-    source: Path | bytes | ContentSpool
+    def read(self, offset: int, size: int) -> Iterator[bytes]: ...
+
+
+class Extent(NamedTuple):
+    """A range of `size` bytes at `offset` in a file, a byte string or a computed source."""
+
+    source: Path | bytes | ComputedSource
     offset: int
     size: int
 
@@ -44,6 +50,8 @@ class Content:
     extents: tuple[Extent, ...] = ()
     file_sizes: tuple[tuple[Path, int], ...] = field(default=(), compare=False)
     """The whole files from which the content was made, each with the size that it had then."""
+    cids: tuple[Cid, ...] = field(default=(), compare=False)
+    """The CID of the content, or of each of its parts, if it is known without hashing."""
 
     @classmethod
     def of(cls, source: Path | bytes) -> Content:
@@ -95,7 +103,11 @@ class Content:
             message = f"the file has {self.size:,} bytes; the limit is {FILE_BYTES_MAX:,}"
             raise InputError("file-too-large", message)
         offsets = range(0, self.size, FILE_PART_BYTES)
-        return [self.between(offset, offset + FILE_PART_BYTES) for offset in offsets]
+        parts = [self.between(offset, offset + FILE_PART_BYTES) for offset in offsets]
+        if len(self.cids) == len(parts):
+            known = zip(parts, self.cids, strict=True)
+            return [replace(part, file_sizes=self.file_sizes, cids=(cid,)) for part, cid in known]
+        return parts
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the bytes in order, reading files in chunks of at most `READ_BYTES`.
@@ -106,10 +118,10 @@ class Content:
         for source, offset, size in self.extents:
             if isinstance(source, bytes):
                 yield source[offset : offset + size]
-            elif isinstance(source, ContentSpool):
-                yield from source.read(offset, size)
-            else:
+            elif isinstance(source, Path):
                 yield from _read(source, offset, size)
+            else:
+                yield from source.read(offset, size)
         self.check_sizes()
 
     def check_sizes(self) -> None:
@@ -140,8 +152,8 @@ class Content:
 class ContentSpool:
     """An anonymous temporary file for computed content, which lasts while content refers to it."""
 
-    def __init__(self) -> None:
-        self._file = tempfile.TemporaryFile()  # noqa: SIM115
+    def __init__(self, folder: Path | None = None) -> None:
+        self._file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115
         weakref.finalize(self, self._file.close)
 
     def add(self, chunks: Iterable[bytes]) -> Content:
@@ -191,6 +203,13 @@ def _read(path: Path, offset: int, size: int) -> Iterator[bytes]:
         raise _unreadable(path, _SHORTER)
 
 
+def _hashed(content: Content) -> Cid:
+    hasher = Hasher()
+    for chunk in content.chunks():
+        hasher.update(chunk)
+    return hasher.cid()
+
+
 def _unreadable(path: object, reason: str | None) -> InputError:
     return InputError("unreadable-file", f"cannot read {path}: {reason}")
 
@@ -225,11 +244,9 @@ class BlobSet:
         if content.size > BLOB_BYTES_MAX:
             return self.add_in_parts(content)
         if content not in self._names:
-            hasher = Hasher()
-            for chunk in content.chunks():
-                hasher.update(chunk)
-            self._names[content] = hasher.cid()
-            self.blobs[hasher.cid()] = content
+            cid = content.cids[0] if content.cids else _hashed(content)
+            self._names[content] = cid
+            self.blobs[cid] = content
         return self._names[content]
 
     def add_in_parts(self, content: Content) -> Cid:

@@ -147,6 +147,8 @@ async def test_a_package_beyond_one_blob_is_installed_from_several_wheels(
     make_wheel(index, "vast", files={**files, "vast-1.0.data/data/table.txt": ""})
     wheels = resolve(["vast"], python_version(), python_platform())
     assert len(wheels) == 4
+    members = [each for wheel in wheels for each in zipfile.ZipFile(wheel.path).infolist()]
+    assert [each.filename for each in members if each.compress_type] == ["vast/20000.so"]
     cache = EnvironmentCache(tmp_path / "node cache")
     async with cache.using(PYTHON, {wheel.cid: Path(wheel.path) for wheel in wheels}) as folder:
         packages = folder / f"lib/python{python_version()}/site-packages"

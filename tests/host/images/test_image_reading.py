@@ -1,4 +1,4 @@
-"""Layouts, saved archives and registry references give an image's files byte for byte."""
+"""Layouts, saved archives and registry references give an image's files, with plain layers."""
 
 import gc
 import gzip
@@ -57,18 +57,19 @@ def scratch(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "scratch").mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "scratch"))
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.chdir(tmp_path)
     return tmp_path / "scratch"
 
 
 @pytest.mark.parametrize("write", [write_layout, write_archive])
-def test_layout_gives_its_blobs_unchanged(write, tmp_path: Path) -> None:
+def test_layout_gives_its_configuration_and_plain_layers(write, tmp_path: Path) -> None:
     (tmp_path / "jobs").mkdir()
     write(tmp_path / "jobs" / "app", APP)
     [(platform, files)] = read_image("app", tmp_path / "jobs").items()
     assert (platform, files.command) == ("linux/amd64", ("run", "it"))
     assert bytes(files.config) == APP.config_json
-    assert list(map(bytes, files.layers)) == [each.data for each in LAYERS]
+    assert list(map(bytes, files.layers)) == [each.tar for each in LAYERS]
 
 
 @pytest.mark.parametrize("compress", [gzip.compress, zstd.compress])
@@ -88,7 +89,7 @@ def test_saved_layers_may_be_links_or_compressed(tmp_path: Path) -> None:
     files["shared.tar"] = files.pop(first)
     files[second] = LAYERS[1].data
     path = write_tar(tmp_path / "app.tar", files, symlink(f"./{first}", "../shared.tar"))
-    assert layers_of(path) == [LAYERS[0].tar, LAYERS[1].data, LAYERS[2].tar]
+    assert layers_of(path) == [each.tar for each in LAYERS]
     files[second] = OTHER.layers[0].data
     write_tar(path, files, symlink(first, "../shared.tar"))
     assert "does not match its digest" in refusal(path)
@@ -102,7 +103,7 @@ def test_archives_of_the_library_behind_podman_are_read(transport, tmp_path, mon
     places = [f"oci:{layout}:latest", f"{transport}:{tmp_path}/app.tar:example.test/app:1"]
     subprocess.run(["skopeo", "--insecure-policy", "copy", "-q", *places], check=True)
     [only] = OTHER.layers
-    assert layers_of(tmp_path / "app.tar:app:1") in ([only.tar], [only.data])
+    assert layers_of(tmp_path / "app.tar:app:1") == [only.tar]
 
 
 def test_nested_index_gives_the_saved_linux_platforms_without_attestations(tmp_path) -> None:
@@ -123,7 +124,7 @@ def test_nested_index_gives_the_saved_linux_platforms_without_attestations(tmp_p
     del files[blob_path(absent[0].config_json)], files[blob_path(absent[1].layers[0].data)]
     path = write_tar(tmp_path / "app.tar", {**files, **docker_files({"app:1": APP})})
     assert sorted(read_image(str(path))) == ["linux/amd64", "linux/arm/v7", "linux/arm64"]
-    assert layers_of(path) == [each.data for each in LAYERS]
+    assert layers_of(path) == [each.tar for each in LAYERS]
 
 
 @pytest.mark.parametrize("kind", ["oci", "docker"])
@@ -226,7 +227,7 @@ def skopeo_calls(tmp_path: Path) -> Path:
 @pytest.mark.long
 def test_registry_reference_is_fetched_through_skopeo(skopeo_calls, tmp_path, scratch) -> None:
     (tmp_path / "app").mkdir()
-    assert layers_of("app:1") == [each.data for each in LAYERS]
+    assert layers_of("app:1") == [each.tar for each in LAYERS]
     calls = [json.loads(line) for line in skopeo_calls.read_text().splitlines()]
     assert [call[-3:-1] for call in calls] == [["--", "docker://app:1"]] * 2
     assert list(scratch.iterdir()) == []
