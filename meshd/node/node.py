@@ -336,11 +336,7 @@ class Node:
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         cipher = cipher if can_decrypt(config.features) else None
         encryption = Encryption(router, cluster, authenticator, cipher)
-        self.forwarder = Forwarder(
-            me, router, cluster, self.neighbours, encryption, _peek_seed(rng)
-        )
-        self.forwarder.compressor.is_enabled = config.compress
-        self.forwarder.compressor.has_modelled_data = config.has_modelled_data
+        self.forwarder = self._new_forwarder(encryption, _peek_seed(rng))
         self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(router, cluster))
         self.blobs = Blobs(context, is_standalone=config.instance is not None)
         self.files = PublishedFiles(
@@ -362,6 +358,15 @@ class Node:
         self._day_ends_at: Instant = 0
         self._commits = False
         """Whether the event being handled has produced a `Persist` effect so far."""
+
+    def _new_forwarder(self, encryption: Encryption, seed: int) -> Forwarder:
+        config = self.config
+        forwarder = Forwarder(
+            config.node, self.router, self.cluster, self.neighbours, encryption, seed
+        )
+        forwarder.compressor.is_enabled = config.compress
+        forwarder.compressor.has_modelled_data = config.has_modelled_data
+        return forwarder
 
     def _new_scheduler(self, rng: Random, signer: Signer, verifier: Verifier) -> Scheduler:
         config = self.config

@@ -8,17 +8,15 @@ from compression import zstd
 from dataclasses import dataclass, replace
 from typing import Any
 
-import protocols
 from meshd.base.resident_variables import SECRETS_VARIABLE
-from meshd.cluster.directory import LatticeDirectory
+from meshd.cluster.directory import Directory, LatticeDirectory
 from meshd.core import Effect, PayloadArrived, PayloadOffered
 from meshd.core.refusals import refusal
 from meshd.routing.earliest_arrival import transmission_ns
 from meshd.routing.route_rates import THIN_BPS, RouteRates
-from meshd.routing.router import Router
 from protocols.blob import BLOB_PORT, Chunk
 from protocols.bounds import PAYLOAD_BYTES_MAX, PUSHED_BYTES_MAX
-from protocols.codecs import Codec
+from protocols.codecs import BLOB, FILE, JOB, LETTER, RESIDENT, STANDING, Codec
 from protocols.errors import ProtocolError
 from protocols.features import V12
 from protocols.files import FILE_PORT, CopyOutputs, FileChanges, KeepCopies
@@ -30,12 +28,12 @@ from protocols.standing import ORDER_PORT, StandingOrder
 from protocols.types import MILLISECOND, Instant
 
 CODECS: dict[str, Codec[Any]] = {
-    "letter": protocols.LETTER,
-    "job": protocols.JOB,
-    BLOB_PORT: protocols.BLOB,
-    FILE_PORT: protocols.FILE,
-    ORDER_PORT: protocols.STANDING,
-    RESIDENT_PORT: protocols.RESIDENT,
+    "letter": LETTER,
+    "job": JOB,
+    BLOB_PORT: BLOB,
+    FILE_PORT: FILE,
+    ORDER_PORT: STANDING,
+    RESIDENT_PORT: RESIDENT,
 }
 """The ports whose payloads may be compressed. Release 0.12.0 expands those of no other port."""
 
@@ -91,8 +89,8 @@ def expanded(port: str, payload: bytes, bytes_max: int = PAYLOAD_BYTES_MAX) -> b
     """
     if port not in CODECS or not payload.startswith(MAGIC):
         return payload
-    window = {zstd.DecompressionParameter.window_log_max: PAYLOAD_BYTES_MAX.bit_length()}
-    decompressor = zstd.ZstdDecompressor(options=window)
+    window_log_max = zstd.DecompressionParameter.window_log_max
+    decompressor = zstd.ZstdDecompressor(options={window_log_max: PAYLOAD_BYTES_MAX.bit_length()})
     try:
         plain = decompressor.decompress(payload, bytes_max + 1)
     except zstd.ZstdError as error:
@@ -108,7 +106,7 @@ def expanded(port: str, payload: bytes, bytes_max: int = PAYLOAD_BYTES_MAX) -> b
 class PayloadCompressor:
     """Compresses a node's outgoing payloads where that pays, and expands its incoming ones."""
 
-    router: Router
+    directory: Directory
     rates: RouteRates
     is_enabled: bool = True
     """Whether outgoing payloads may be compressed. Incoming ones are always expanded."""
@@ -148,7 +146,7 @@ class PayloadCompressor:
         return effect if plain is effect.payload else replace(effect, payload=plain)
 
     def _allows(self, offer: PayloadOffered) -> bool:
-        directory = self.router.directory
+        directory = self.directory
         member = directory.members.get(offer.destination)
         if member is None or V12 not in member.presence.features:
             return False
