@@ -101,6 +101,7 @@ from meshd.core.gpus import GpuProbed, GpusClaimed, GpusReleased, GrantGpus, Pro
 from meshd.core.health import ProblemNoted, ProblemOccurred, ProblemsFound
 from meshd.core.holds import BlobsHeld, HoldsChanged, RunReleased
 from meshd.core.holds import OwnerKind as OwnerKind
+from meshd.core.packs import BasesFound, BlobPacked, FindBases, KeepAsBase, PackBlob, UnpackBlob
 from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.renewals import RenewalOffered, RenewalWanted
 from meshd.core.requests import RequestAbandoned, RequestAnswered, RequestMade
@@ -217,6 +218,8 @@ Event: TypeAlias = (
     | TailsRead
     | ShardCheckpointed
     | BlobOpened
+    | BasesFound
+    | BlobPacked
     | BlobLoaded
     | OutputsResolved
     | JobsWanted
@@ -276,6 +279,10 @@ Effect: TypeAlias = (
     | OutputsResolved
     | WriteBlob
     | ReleaseBlob
+    | KeepAsBase
+    | FindBases
+    | PackBlob
+    | UnpackBlob
     | RunReleased
     | ReportJob
     | Note

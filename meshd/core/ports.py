@@ -3,11 +3,13 @@
 There is one each for the clock, the links, the key-value store, the blob store and the workers.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
+from pathlib import Path
 from typing import Protocol
 
 from meshd.core import RunShard
+from meshd.core.base_index import BaseIndex
 from meshd.core.rows import RowKind, RowPolicy
 from protocols.errors import MeshError
 from protocols.priority import Priority
@@ -83,6 +85,11 @@ class BlobPort(Protocol):
     It is called in the thread that found the damage, before that thread's call returns.
     """
 
+    @property
+    def bases(self) -> BaseIndex:
+        """The blobs that may be offered as the bases of packs."""
+        ...
+
     def resume(self, cid: Cid) -> tuple[int | None, tuple[tuple[int, int], ...]]:
         """Open a partly downloaded blob, and return its size and the byte ranges already stored.
 
@@ -112,6 +119,31 @@ class BlobPort(Protocol):
             "partial" if pieces are still missing, "stored" if the blob is complete and verified, or
                 an error code.
         """
+        ...
+
+    def put_stream(self, parts: Iterable[bytes], expected: Cid | None = None) -> tuple[Cid, int]:
+        """Store a blob from its parts, unless they raise. Return its content id and size.
+
+        Raises:
+            MeshError: "hash-mismatch" if `expected` is given and is not the content id, or another
+                code that `write` would return.
+        """
+        ...
+
+    def make_room(self, size: int) -> None:
+        """Evict cached blobs until a blob of `size` bytes fits, or raise `MeshError`."""
+        ...
+
+    def using(self, *names: Cid) -> AbstractContextManager[tuple[Path, ...]]:
+        """Return a block that protects blobs from eviction, and gives their paths for a worker."""
+        ...
+
+    def until_posted(self) -> AbstractContextManager[None]:
+        """Return a block that protects the blobs which it pins, until it has told the node."""
+        ...
+
+    def is_modelled(self, cid: Cid) -> bool:
+        """Return whether a blob's bytes only stand for data of their size, and must not shrink."""
         ...
 
     def retain(self, cid: Cid) -> int | None:

@@ -290,6 +290,11 @@ class BlobWanted:
     """True to fetch the blob only if it is lost, whoever holds it."""
     owner: OwnerKind = OwnerKind.UNNAMED
     """The kind of owner that asks. An unnamed request is itself a hold, until `BlobUnwanted`."""
+    tenant: str | UnsetType = UNSET
+    """The party for which the blob is fetched, or UNSET if it must not travel as a difference.
+
+    Only the blobs of the same tenant serve as its bases, so that party must be allowed to read all.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,6 @@
 """Performs a node's reads and writes of blobs in a thread, and reports the damage that is found."""
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -7,7 +8,7 @@ from functools import partial
 
 import trio
 
-from meshd.core import BlobDamaged, BlobRejected, BlobStored, Event, ReadBlob
+from meshd.core import BlobDamaged, BlobRejected, BlobStored, Event, PackBlob, ReadBlob, UnpackBlob
 from meshd.core.ports import BlobPort
 from meshd.core.storage import DAMAGED
 from meshd.daemon.disk_watch import DiskWatch
@@ -18,9 +19,14 @@ from protocols.types import Cid
 OVERTAKE_POLL_S = 0.05
 """Interval at which reads are taken from the queue while the disk thread hangs in a write."""
 
+QUICK_PACK_BYTES = 1 << 20
+"""Size up to which a blob is packed or unpacked in a thread that no large blob holds up."""
+
 
 class BlobDisk:
     """The queue of a driver's effects on blobs, which one thread performs in batches.
+
+    Packs take much longer than the other effects, so two further threads make and unpack them.
 
     Args:
         watch: The watch over the same disk.
@@ -48,6 +54,8 @@ class BlobDisk:
         self._damaged_in_batch: set[Cid] | None = None
         """The blobs reported as damaged while the disk thread works, or None while it is idle."""
         self._is_overtaking = False
+        self._slow_packs = trio.open_memory_channel[DiskEffect](math.inf)
+        self._quick_packs = trio.open_memory_channel[DiskEffect](math.inf)
 
     @property
     def is_busy(self) -> bool:
@@ -56,6 +64,10 @@ class BlobDisk:
 
     def add(self, effect: DiskEffect) -> None:
         """Queue an effect."""
+        if isinstance(effect, PackBlob | UnpackBlob):
+            is_quick = 0 < effect.size <= QUICK_PACK_BYTES
+            (self._quick_packs if is_quick else self._slow_packs)[0].send_nowait(effect)
+            return
         self._queue.append(effect)
         self._wakeup.set()
 
@@ -77,7 +89,23 @@ class BlobDisk:
             self._enqueue(BlobDamaged(cid))
 
     async def run(self, store: BlobPort) -> None:
-        """Read, write and hash blobs in a thread, one batch at a time, until cancelled."""
+        """Perform the queued effects until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for _, packs in (self._slow_packs, self._quick_packs):
+                nursery.start_soon(self._run_packs, packs, store)
+            await self._run_batches(store)
+
+    async def _run_packs(
+        self, packs: trio.MemoryReceiveChannel[DiskEffect], store: BlobPort
+    ) -> None:
+        async for effect in packs:
+            with store.until_posted():
+                work = partial(perform_disk_effects, [effect], store)
+                events = await trio.to_thread.run_sync(work, abandon_on_cancel=True)  # type: ignore[call-arg]
+                self._post(store, events)
+
+    async def _run_batches(self, store: BlobPort) -> None:
+        """Read, write and hash blobs in a thread, one batch at a time."""
         while True:
             await self._wakeup.wait()
             batch, self._queue = split_batch(self._queue)

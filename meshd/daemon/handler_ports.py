@@ -1,8 +1,6 @@
 """The interfaces that handlers need of their host, which is a real machine or a simulated one."""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractContextManager
-from pathlib import Path
 from typing import Protocol
 
 from meshd.core.blob_ledger import BlobLedger
@@ -52,12 +50,6 @@ class HandlerBlobPort(BlobPort, Protocol):
     def view(self) -> tuple[tuple[Cid, int, bool], ...]:
         """Return (cid, size, pinned) for every complete blob, sorted."""
 
-    def using(self, *names: Cid) -> AbstractContextManager[tuple[Path, ...]]:
-        """Return a block that protects blobs from eviction, and gives their paths for a worker."""
-
-    def until_posted(self) -> AbstractContextManager[None]:
-        """Return a block that protects the blobs which it pins, until it has told the node."""
-
     def put(self, data: bytes) -> Cid:
         """Store a complete blob and return its content id."""
 
@@ -75,6 +67,3 @@ class HandlerBlobPort(BlobPort, Protocol):
 
     def prepare(self, sizes: Mapping[Cid, int]) -> list[Cid]:
         """Make room for a set of blobs, pin those that are intact, and return the rest."""
-
-    def make_room(self, size: int) -> None:
-        """Evict cached blobs until a blob of `size` bytes fits."""

@@ -53,7 +53,8 @@ class FlowBlobs(Blobs):
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         has_answered = fetch.response_ns > 0
-        if has_answered and fetch.gaps and self.is_running(fetch) and self.take_over(fetch):
+        may_flow = has_answered and fetch.gaps and fetch.name == fetch.cid
+        if may_flow and self.is_running(fetch) and self.take_over(fetch):
             return []
         return super()._request_more(fetch, now)
 

@@ -1,9 +1,10 @@
 """The blob store of a simulated host, which keeps its blobs in memory."""
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
+from meshd.core.base_index import BaseIndex
 from meshd.core.blob_ledger import BlobLedger
 from protocols.cid import check_upload, cid_of
 from protocols.errors import MeshError
@@ -31,6 +32,7 @@ class MemoryBlobStore:
 
     def __init__(self, bytes_max: int = 0) -> None:
         self.ledger = BlobLedger(bytes_max)
+        self.bases = BaseIndex(self.ledger.entries)
         self.keeps_released = False
         self.full = False
         """Whether the store simulates a full disk, so that `write` refuses all new data."""
@@ -94,6 +96,10 @@ class MemoryBlobStore:
     def has(self, cid: Cid) -> bool:
         return cid in self._blobs
 
+    def is_modelled(self, cid: Cid) -> bool:
+        """Return whether a blob repeats a short pattern, as the files of a scenario do."""
+        return isinstance(self._blobs.get(cid), RepeatedBytes)
+
     def view(self) -> tuple[tuple[Cid, int, bool], ...]:
         """Return (cid, size, pinned) for every complete blob, sorted."""
         return tuple((cid, len(self._blobs[cid]), self.is_pinned(cid)) for cid in self.cids())
@@ -149,7 +155,11 @@ class MemoryBlobStore:
         self, chunks: AsyncIterator[bytes], expected: Cid | None = None
     ) -> tuple[Cid, int]:
         """Store a stream as a blob, unless the stream raises. Return its content id and size."""
-        data = b"".join([chunk async for chunk in chunks])
+        return self.put_stream([chunk async for chunk in chunks], expected)
+
+    def put_stream(self, parts: Iterable[bytes], expected: Cid | None = None) -> tuple[Cid, int]:
+        """Store a blob from its parts, unless they raise. Return its content id and size."""
+        data = b"".join(parts)
         if expected is not None:
             check_upload(cid_of(data), expected)
         self._check_disk(len(data))
@@ -343,7 +353,7 @@ class MemoryBlobStore:
 class PartialMemoryBlob:
     """A blob of which only some pieces have been received.
 
-    Pieces must not overlap, except for exact duplicates, which are ignored.
+    Pieces may overlap only if they begin at the same offset. The earlier bytes then stay.
     """
 
     def __init__(self, size: int) -> None:
@@ -375,8 +385,9 @@ class PartialMemoryBlob:
         """Store a piece. Return False if it is out of bounds, or empty in a non-empty blob."""
         if not 0 <= offset <= offset + len(data) <= self.size or (self.size and not data):
             return False
-        if offset in self._pieces and len(self._pieces[offset]) == len(data):
-            return True
+        if offset in self._pieces:
+            known = len(self._pieces[offset])
+            return len(data) <= known or self.add(offset + known, part_of(data, known, len(data)))
         self._pieces[offset] = compacted(data)
         self.missing -= len(data)
         return True

@@ -41,6 +41,7 @@ SECTIONS = {
     "removal": "Cancellation and removal",
     "guard": "Guardians",
     "blob": "Blobs",
+    "pack": "Packs",
     "letter": "Letters",
     "client": "Requests of clients",
     "join": "Invitations",

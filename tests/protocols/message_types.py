@@ -12,11 +12,12 @@ from msgspec import inspect as types
 import protocols
 from protocols.certificate import Certificate
 from protocols.codecs import Codec
+from protocols.pack import Segment
 from protocols.receipt import WorkReceipt
 from protocols.record import Statement
 
-EMBEDDED = (Statement, Certificate, WorkReceipt)
-"""The structs that messages carry as bytes, because a signature covers them."""
+EMBEDDED = (Statement, Certificate, WorkReceipt, Segment)
+"""The structs that messages carry as bytes, because a signature covers them or a pack has them."""
 
 WRITTEN_OUT = {
     "JobSpec.verify": '"none", "dup", "spot:" and a share, "vote:" and 3, 5, 7 or 9',

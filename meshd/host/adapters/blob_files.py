@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -57,6 +57,18 @@ async def write_hashed(path: Path, chunks: AsyncIterator[bytes]) -> tuple[Cid, i
         await trio.to_thread.run_sync(write_batch, file)
         await trio.to_thread.run_sync(os.fsync, file.fileno())
     return hasher.cid(), size, hasher.checksums
+
+
+def write_parts(path: Path, parts: Iterable[bytes]) -> tuple[Cid, int, bytes]:
+    """Do what `write_hashed` does, in the calling thread."""
+    hasher = SegmentHasher()
+    with path.open("wb") as file:
+        for data in parts:
+            hasher.update(data)
+            file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    return hasher.cid(), hasher.size, hasher.checksums
 
 
 def write_synced(contents: Mapping[Path, bytes]) -> None:

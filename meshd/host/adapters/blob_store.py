@@ -25,8 +25,15 @@ from meshd.core.blob_ledger import ENTRY_BYTES, PARTIALS_MAX, BlobEntry, BlobLed
 from meshd.core.ports import BlobUnreadable, StoreBlocked
 from meshd.core.storage import DAMAGED
 from meshd.host.adapters.atomic_file import fsync_path
+from meshd.host.adapters.base_log import BaseLog
 from meshd.host.adapters.blob_check import has_content, read_checked, unreadable_blob
-from meshd.host.adapters.blob_files import hash_file, write_hashed, write_in_place, write_synced
+from meshd.host.adapters.blob_files import (
+    hash_file,
+    write_hashed,
+    write_in_place,
+    write_parts,
+    write_synced,
+)
 from meshd.host.adapters.blob_scan import RELEASED_SUFFIX, restore_small, scan_blobs, scan_partials
 from meshd.host.adapters.disk_space import (
     BLOBS_RESERVE_BYTES,
@@ -68,6 +75,7 @@ class BlobStore:
         self.bytes_max = bytes_max
         self.ledger = BlobLedger(bytes_max, partials_max)
         """The store's accounts. Others may read its totals, but must not change it."""
+        self.bases = BaseLog(folder, self.ledger.entries)
         self.on_damage: Callable[[Cid], None] = lambda cid: None
         self.unreported = UnreportedBlobs()
         self._partials: dict[Cid, PartialBlob] = {}
@@ -161,6 +169,9 @@ class BlobStore:
         if self.is_lost(cid):
             return MeshError(DAMAGED, describe_faulty_blob(cid))
         return MeshError("blob-missing", f"the blob {cid} is not here")
+
+    def is_modelled(self, cid: Cid) -> bool:
+        return False
 
     def has(self, cid: Cid) -> bool:
         return self._find(cid) is not None
@@ -456,17 +467,21 @@ class BlobStore:
         self.open()
         if self.ledger.space_for(len(data)) > self.bytes_max:
             raise self._refusal("blob-too-large", len(data))
+        return self.put_stream([data])[0]
+
+    def put_stream(self, parts: Iterable[bytes], expected: Cid | None = None) -> tuple[Cid, int]:
+        """Store a blob from its parts, unless they raise. Return its content id and size."""
         path = self.fresh_path()
         try:
-            write_in_place(path, data)
-            cid, size, checksums = hash_file(path)
+            cid, size, checksums = write_parts(path, parts)
+            cids.check_upload(cid, expected)
             self.adopt(path, cid, size, checksums)
         except OSError as error:
             raise self._failure(error) from error
         finally:
             with suppress(OSError):
                 path.unlink()
-        return cid
+        return cid, size
 
     def put_batch(self, contents: Sequence[bytes]) -> list[Cid]:
         """Store several small blobs or none, and return their content ids once they are durable.
@@ -683,6 +698,7 @@ class BlobStore:
         scan_blobs(self.folder, self.ledger, copied)
         self._database_overhead = max(0, self._small.disk_bytes - self.ledger.copies_bytes)
         self._measure_overhead()
+        self.bases.load()
 
     # --- files ----------------------------------------------------------------------------------
 

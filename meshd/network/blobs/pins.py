@@ -181,6 +181,13 @@ class PinSet:
             return [ReleaseBlob(cid), *effects]
         return effects
 
+    def discard(self, cid: Cid) -> list[Effect]:
+        """Delete a blob or its pieces at once, unless something holds it."""
+        if cid in self.holds:
+            return []
+        self._forget(cid)
+        return [ReleaseBlob(cid), ReleaseBlob(cid, evicts=True)]
+
     def _cache_state(self, cid: Cid) -> list[Effect]:
         """Record the release of a service's state, and evict the states that it supersedes."""
         cached = self._cached_states

@@ -98,6 +98,16 @@ class FetchQueues:
         fetch.move_to(node, now)
         self.enqueue(fetch, now, is_first=has_run)
 
+    def restart(self, fetch: BlobFetch, now: Instant) -> BlobFetch:
+        """Replace a fetch with one that has yet to ask the store for its pieces, and return it."""
+        is_unwanted = fetch.cid in self.unwanted
+        self.remove(fetch.cid)
+        again = fetch.restarted()
+        self.enqueue(again, now, is_first=True)
+        if is_unwanted:
+            self.unwanted[again.cid] = again
+        return again
+
     def raise_priority(self, fetch: BlobFetch, priority: int, now: Instant) -> None:
         if priority <= fetch.priority:
             return
@@ -141,9 +151,9 @@ class FetchQueues:
                 self.running.pop(cid).suspend(now)
         effects: list[Effect] = []
         if source.is_in_gap:
-            for cid, fetch in source.opened.items():
+            for fetch in source.opened.values():
                 fetch.close()
-                effects.append(CloseBlob(cid, keep=True))
+                effects.append(CloseBlob(fetch.name, keep=True))
             source.opened = {}
         for cid, fetch in chosen.items():
             if cid not in self.running:

@@ -66,7 +66,7 @@ class BlobSource:
     @property
     def is_thin(self) -> bool:
         """Whether the route was thin in either direction when it was last predicted."""
-        return self._rate_bps < THIN_BPS or self.request_ns > 0
+        return self.rate_bps < THIN_BPS or self.request_ns > 0
 
     def fetches(self) -> list[BlobFetch]:
         """Return all fetches from the node, whether they run or not."""
@@ -101,16 +101,16 @@ class BlobSource:
         """Time at which the prediction has to be repeated, or None if it never has to."""
         self._reviewed_at = now
         self._ends_in_gap: bool | None = None
-        self._rate_bps = self.window.rate_bps
+        self.rate_bps = self.window.rate_bps
         """The rate of the slowest known link on the path of the pieces."""
         self.request_ns = 0
         """The transmission time of one request, or 0 unless its route is thin."""
         if not self.is_in_gap:
             if (from_bps := self._rates.from_bps(self.node, now)) < THIN_BPS:
-                self._rate_bps = from_bps
+                self.rate_bps = from_bps
             self.request_ns = self._rates.sending_ns(self.node, WANT_BYTES, now)
         # Where relays carry the pieces, each round trip moves one window, so they remain large.
-        self.piece_bytes = piece_bytes_at(inf if self.window.wait_ns else self._rate_bps)
+        self.piece_bytes = piece_bytes_at(inf if self.window.wait_ns else self.rate_bps)
         """The size of the pieces to request."""
 
     def on_routes_changed(self, now: Instant) -> None:
@@ -149,13 +149,13 @@ class BlobSource:
     @property
     def _piece_ns(self) -> Duration:
         """The transmission time of one piece on the slowest link, or 0 if unknown."""
-        return transmission_ns(self.piece_bytes, self._rate_bps)
+        return transmission_ns(self.piece_bytes, self.rate_bps)
 
     def sending_ns(self, size_bytes: int) -> Duration:
         """Return the time to allow for a new request's pieces and for all outstanding ones."""
         pieces = sum(len(fetch.asked) for fetch in self.opened.values())
-        pieces_ns = pieces * self._piece_ns + transmission_ns(size_bytes, self._rate_bps)
-        slowdown = THIN_SLOWDOWN if self._rate_bps < THIN_BPS else 1
+        pieces_ns = pieces * self._piece_ns + transmission_ns(size_bytes, self.rate_bps)
+        slowdown = THIN_SLOWDOWN if self.rate_bps < THIN_BPS else 1
         return slowdown * pieces_ns + THIN_SLOWDOWN * len(self.opened) * self.request_ns
 
     def oversized_ns(self) -> Duration:
@@ -191,7 +191,7 @@ class BlobSource:
         first_ns = max(1, self._piece_ns, self.request_ns)
         count_max = max(1, min(count_max, FIRST_PIECES_NS // first_ns))
         fetches = list(islice(self._queues[max(self._queues)].values(), count_max))
-        shared_bytes = self._rate_bps / 8 * SHARED_NS / SECOND
+        shared_bytes = self.rate_bps / 8 * SHARED_NS / SECOND
         for count, size in enumerate(accumulate(fetch.size or 0 for fetch in fetches[:-1]), 1):
             if size >= shared_bytes and self._is_before_gap():
                 return fetches[:count]

@@ -7,6 +7,7 @@ import numpy as np
 from meshd.core import BlobWanted
 from meshd.orbits.contacts import plan_from_contacts
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Cid, Instant
+from sim.engine.repeated_bytes import modelled_bytes
 from sim.world import World
 from sim.world_options import WorldOptions
 
@@ -32,7 +33,7 @@ def world_of(contacts: list[tuple[str, str, int, int]], rate_bps: float = 8.0 * 
 
 def fetch(world: World, size: int, priority: int = 5, source: str = "sat", mark: int = 0) -> Cid:
     """Store a blob at the source, and make the node `ground` fetch it."""
-    cid = world.host(source).blobs.put(mark.to_bytes(4) + bytes(size - 4))
+    cid = world.host(source).blobs.put(modelled_bytes(mark.to_bytes(8), size))
     world.deliver(world.host("ground"), BlobWanted(cid, world.host(source).id, MINUTE, priority))
     return cid
 

@@ -3,7 +3,7 @@
 import pytest
 
 from meshd.core import BlobKept, BlobPushed
-from meshd.network.blobs import blobs, server
+from meshd.network.blobs import server
 from protocols.types import HOUR, SECOND
 from sim.world import World
 from tests.network.blobs.fetch_worlds import MEGABYTE, arrival, fetch, has, world_of
@@ -125,7 +125,7 @@ def test_over_a_thousand_fetches_wait_for_a_pass_with_one_timer() -> None:
 
 
 def test_the_sources_of_fetches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(blobs, "SOURCES_MAX", 1)
+    monkeypatch.setattr("meshd.network.blobs.moves.SOURCES_MAX", 1)
     world = world_of([*HOURLY, ("ground", "other", 100, 200)])
     cids = [fetch(world, 100), fetch(world, 101, source="other"), fetch(world, 102)]
     waiting = {each.cid for each in world.node("ground").blobs.view()}
