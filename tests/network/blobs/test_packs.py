@@ -15,7 +15,7 @@ NEW = edited(OLD, 300_000)
 SMALL = 6_000
 """Bytes on the links that count as only the change, with its requests and any heartbeats."""
 
-PASSES = [("ground", "sat", hour * 3_600, hour * 3_600 + 12) for hour in range(12)]
+PASSES = [("ground", "sat", hour * 3_600, hour * 3_600 + 60) for hour in range(12)]
 
 
 @pytest.fixture
@@ -124,8 +124,8 @@ def test_a_source_whose_packing_hangs_sends_the_blob_as_it_is(monkeypatch):
 @pytest.mark.long
 @pytest.mark.parametrize("restarted", [None, "ground", "sat"])
 def test_a_pack_resumes_in_later_passes(restarted, packings):
-    """Each pass carries less than 50 kB, and the source's pack is deleted in every gap."""
-    world = mesh(PASSES, 32e3)
+    """Each pass carries 60 kB, the source's pack is deleted in every gap, and a crash tears pieces."""
+    world = mesh(PASSES, 8e3)
     world.host("ground").blobs.keeps_released = False
     data = table(900_000)
     cid = want(world, data)
@@ -139,7 +139,8 @@ def test_a_pack_resumes_in_later_passes(restarted, packings):
         world.run_for(SECOND)
         want(world, data)
     finish(world, cid, data)
-    assert world.medium.bytes_carried < 1.4 * progress.pack_size and len(packings) > 1
+    assert world.medium.bytes_carried < (2.1 if restarted == "sat" else 1.4) * progress.pack_size
+    assert len(packings) > 1
 
 
 def test_a_rollout_through_a_relay_shares_one_pack(packings):
