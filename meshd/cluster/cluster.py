@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+from msgspec import UNSET, UnsetType
+
 from meshd.base.waits import REAL_TIME, Pace
 from meshd.cluster.clocks import ClockOffsets
 from meshd.cluster.conditions import OBSTACLES, NodeCondition, Role
@@ -12,6 +14,8 @@ from meshd.cluster.own_disk import OwnDisk
 from meshd.cluster.steady_clock import SteadyClock
 from meshd.orbits.geometry import Geometry, PlanGeometry
 from protocols.types import Instant, NodeId
+
+TenantOf = Callable[..., str | UnsetType]
 
 
 class Cluster:
@@ -35,6 +39,8 @@ class Cluster:
         self.own_disk = OwnDisk()
         self.identity_of: Callable[[str], NodeId] = NodeId
         """Returns the id that stands for the operator of a key, which may have several."""
+        self.tenant_of: TenantOf = lambda party, *nodes: UNSET
+        """The node's `Ownership.tenant_of`."""
 
     @property
     def geometry(self) -> Geometry:

@@ -92,7 +92,7 @@ from meshd.scheduler.jobs.guardian.replicator import GUARD_PORT
 from meshd.scheduler.jobs.holder.admission import WorkPolicy
 from meshd.scheduler.jobs.outputs.predecessors import Predecessors
 from meshd.scheduler.jobs.outputs.publications import Publications
-from meshd.scheduler.jobs.ownership import trusts_others
+from meshd.scheduler.jobs.ownership import Ownership, trusts_others
 from meshd.scheduler.jobs.receipts import ReceiptSigner
 from meshd.scheduler.jobs.recovery_state import RecoveryState
 from meshd.scheduler.jobs.scheduler import Scheduler
@@ -331,6 +331,7 @@ class Node:
         self.context = context = new_context(router, cluster, config.budget)
         self.trust = Trust(me, config.trust, verifier, cluster.steady)
         cluster.identity_of = self.trust.identity_of
+        cluster.tenant_of = Ownership(me, self.trust).tenant_of
         self.renewals = CertificateRenewals(context, self.trust, config.instance is not None)
         self.neighbours = self._new_neighbours(config)
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)

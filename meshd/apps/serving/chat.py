@@ -174,7 +174,7 @@ class _Tokenizer:
         try:
             with self.life:
                 async with model_worker_with(
-                    client.context, {"text": cid}, client.controller
+                    client.context, {"text": cid}, client.controller, client.spec.id
                 ) as worker:
                     path = str(worker.folder / "text")
                     kind = _VOCABULARY_KINDS[client.spec.kind]

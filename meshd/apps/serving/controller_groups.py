@@ -24,7 +24,7 @@ from meshd.apps.serving.logic.tombstones import (
     explanation_of,
 )
 from meshd.apps.serving.model_names import MODELS_MAX, TERMS_FILE, TOMBSTONES_FILE
-from meshd.apps.serving.model_workers import PATIENCE_NS
+from meshd.apps.serving.model_workers import PATIENCE_NS, model_tenant
 from meshd.apps.serving.schema import PLACES_MAX, REPLICAS_MAX
 from meshd.cluster.tolerances import PASS_TOLERANCE_NS
 from meshd.core import BlobsHeld, BlobWanted, Note, OwnerKind
@@ -311,8 +311,12 @@ class ControllerGroups:
         held.requests += 1
         held.retry_at = real_now() + REFETCH_NS
         patience_ns = context.node.cluster.pace.stretch(PATIENCE_NS)
+        tenant = model_tenant(context, group.term.model, group.term.origin, *sources)
         for cid in missing:
-            context.driver.post(BlobWanted(cid, source, patience_ns, fallbacks=sources, owner=kind))
+            wanted = BlobWanted(
+                cid, source, patience_ns, fallbacks=sources, owner=kind, tenant=tenant
+            )
+            context.driver.post(wanted)
 
 
 @dataclass(frozen=True, slots=True)

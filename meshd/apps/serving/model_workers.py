@@ -27,11 +27,17 @@ PATIENCE_NS = 2 * MINUTE
 """Time without receiving any data after which the fetch of a model's blob fails."""
 
 
+def model_tenant(context: DaemonContext, model: int, *nodes: NodeId) -> str:
+    """Return the tenant of all versions of a model. Only the model's origin knows its user."""
+    return context.node.scheduler.ownership.tenant_of(f"model {model}", *nodes)
+
+
 @asynccontextmanager
 async def model_worker_with(
     context: DaemonContext,
     files: Mapping[str, Cid],
     source: NodeId,
+    model: int,
     claim: Callable[[], AbstractAsyncContextManager[GpuGrant | None]] = nullcontext,
 ) -> AsyncIterator[ModelWorker]:
     """Fetch any missing blobs, then yield a worker process whose directory contains them as files.
@@ -42,12 +48,13 @@ async def model_worker_with(
         context: The daemon's shared state.
         files: The blob to provide under each file name.
         source: The node from which to fetch missing blobs.
+        model: The model's id, which all of its versions share.
         claim: Holds the worker's GPUs, which it gets only once the blobs are here.
 
     Raises:
         MeshError: If a blob cannot be fetched, the worker cannot be started, or its GPU fails.
     """
-    async with fetched_blobs(context, files.values(), source):
+    async with fetched_blobs(context, files.values(), source, model):
         with context.blobs.using(*files.values()) as paths:
             named = dict(zip(files, paths, strict=True))
             async with claim() as grant:
@@ -61,12 +68,12 @@ async def model_worker_with(
 
 @asynccontextmanager
 async def fetched_blobs(
-    context: DaemonContext, blobs: Iterable[Cid], source: NodeId
+    context: DaemonContext, blobs: Iterable[Cid], source: NodeId, model: int
 ) -> AsyncIterator[None]:
     """Fetch and verify the blobs of a replica, and hold them during the block."""
     wanted = dict.fromkeys(cids.check(cid, ProtocolError) for cid in blobs)
     with holding(context, OwnerKind.MODEL, wanted):
-        await _fetch_verified(context, wanted, source)
+        await _fetch_verified(context, wanted, source, model)
         yield
 
 
@@ -93,7 +100,9 @@ async def _open_watched(
         raise failure
 
 
-async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
+async def _fetch_verified(
+    context: DaemonContext, wanted: dict[Cid, None], source: NodeId, model: int
+) -> None:
     """Fetch blobs as `_fetch` does, and fetch those that prove to be damaged once more."""
 
     def are_intact() -> bool:
@@ -105,10 +114,10 @@ async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], sourc
             return not are_intact()
         return not await trio.to_thread.run_sync(are_intact)
 
-    await _fetch(context, wanted, source)
+    await _fetch(context, wanted, source, model)
     if await is_damaged():
         try:
-            await _fetch(context, wanted, source)
+            await _fetch(context, wanted, source, model)
         except MeshError as error:
             raise MeshError(
                 DAMAGED, f"a file of the model is damaged, and {error.message}"
@@ -117,7 +126,9 @@ async def _fetch_verified(context: DaemonContext, wanted: dict[Cid, None], sourc
             raise MeshError(DAMAGED, "each copy of the model gets damaged; check this node's disk")
 
 
-async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
+async def _fetch(
+    context: DaemonContext, wanted: dict[Cid, None], source: NodeId, model: int
+) -> None:
     """Request blobs from `source`, and wait until all of them are in the local store.
 
     Raises:
@@ -129,8 +140,11 @@ async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId
 
     with context.driver.subscribe(concerned) as subscription:
         patience_ns = context.node.cluster.pace.stretch(PATIENCE_NS)
+        tenant = model_tenant(context, model, source)
         for cid in wanted:
-            context.driver.post(BlobWanted(cid, source, patience_ns, owner=OwnerKind.MODEL))
+            context.driver.post(
+                BlobWanted(cid, source, patience_ns, owner=OwnerKind.MODEL, tenant=tenant)
+            )
         while not all(map(context.blobs.has, wanted)):
             if isinstance(failed := await subscription.next(), BlobFailed):
                 message = f"the model cannot be fetched from {context.names.name_of(source)}"

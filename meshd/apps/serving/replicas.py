@@ -156,7 +156,9 @@ class LoadedPart(HostedReplica):
         offered = serving_accelerators(advertised, self._context.config.accelerator)
         offered = usable_accelerators(offered, has_gpu=bool(self.demand.gpus))
         claim = self._claim_gpus
-        async with model_worker_with(self._context, files, self.controller, claim) as worker:
+        async with model_worker_with(
+            self._context, files, self.controller, self.model, claim
+        ) as worker:
             path = str(worker.folder / MODEL_FILE)
             takes_tokens = spec.vocabulary is not None
             call = OpenModel(

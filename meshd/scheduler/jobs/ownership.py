@@ -45,6 +45,20 @@ class Ownership:
             certificate.operator if certificate else recorded or home or self._me
         )
 
+    def tenant_of(self, party: str | None, *nodes: NodeId | None) -> str:
+        """Return the `BlobWanted.tenant` of a party's blobs.
+
+        It names the operator of each node, so no other operator can claim the party's bases.
+
+        Args:
+            party: A user, None for the operator itself, or work whose user is not known here, such
+                as "model 7". The id of a user has no space.
+            nodes: The work's home, and then the nodes that have named the party or get the request.
+        """
+        own = self._trust.operator_of(self._me) or ""
+        owner, *others = (self.owner(node) or own for node in nodes)
+        return "/".join([owner, ",".join(sorted(set(others) - {owner})), party or ""])
+
     def has_say(self, node: NodeId, home: NodeId | None, recorded: NodeId | None = None) -> bool:
         """Return whether a request at `node` counts for the work of `home`. See `owner`."""
         return node == home or self.owner(node) == self.owner(home, recorded)

@@ -489,7 +489,9 @@ class ResidentMember:
         source = sources[copy.fetch_failures % len(sources)]
         wait_ns = self._context.cluster.pace.stretch(FETCH_NS)
         missing = self._context.holds.absent(row.cids) if row.is_active else []
-        return [BlobWanted(cid, source, wait_ns, owner=OwnerKind.RESIDENT) for cid in missing]
+        tenant = self._context.cluster.tenant_of(None, row.origin, source)
+        kind = OwnerKind.RESIDENT
+        return [BlobWanted(cid, source, wait_ns, owner=kind, tenant=tenant) for cid in missing]
 
     def _sources_of(self, row: CopyRow) -> list[NodeId]:
         """Return a program's origin and its earlier ones, whose version a rollback may need."""

@@ -152,7 +152,7 @@ class ServerReplica(HostedReplica):
         version = Version.for_node(0, self._server.job, features)
         opening = context.laboratory.open_server or partial(open_server, context)
         async with (
-            fetched_blobs(context, version.cids, self.controller),
+            fetched_blobs(context, version.cids, self.controller, self.model),
             self._claim_gpus() as grant,
         ):
             shard = version.shard(f"server-{self._spec.id}", grant)

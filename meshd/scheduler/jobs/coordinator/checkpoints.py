@@ -11,10 +11,9 @@ takes such outputs therefore carries a digest of its inputs, and is used only wi
 
 from msgspec.structs import replace
 
-from meshd.base.waits import Pace
 from meshd.core import BlobWanted, Effect, OwnerKind, ReportJob
 from meshd.core.commits import WRITE_BARRIER
-from meshd.network.blobs.holds import Holds
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator import offers
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.coordinator.store import JobStore
@@ -34,18 +33,17 @@ class Checkpoints:
     Only one checkpoint per shard is fetched at a time. Any that are reported meanwhile are skipped.
     """
 
-    def __init__(
-        self, me: NodeId, store: JobStore, replicator: JobReplicator, holds: Holds, pace: Pace
-    ) -> None:
-        self._me = me
+    def __init__(self, context: NodeContext, store: JobStore, replicator: JobReplicator) -> None:
+        self._me = context.me
+        self._tenant_of = context.cluster.tenant_of
         self._store = store
-        self._holds = holds
+        self._holds = context.holds
         self._replicator = replicator
         self._arriving: dict[tuple[JobId, int], CheckpointAvailable] = {}
         """Checkpoints being fetched, by (job, shard), as the messages to send to guardians."""
         self._senders: dict[tuple[JobId, int], tuple[NodeId, int]] = {}
         """The holder and the epoch of each arriving checkpoint that is to be acknowledged."""
-        self._messenger = JobMessenger(me, PacketLabel.CHECKPOINTS, pace)
+        self._messenger = JobMessenger(context.me, PacketLabel.CHECKPOINTS, context.cluster.pace)
 
     def on_saved(self, job: ActiveJob, source: NodeId, saved: CheckpointSaved) -> list[Effect]:
         """Fetch a newly reported checkpoint, unless one is already being fetched for the shard."""
@@ -61,7 +59,9 @@ class Checkpoints:
         if saved.wants_ack and job.name not in self._store.service_turns:
             self._senders[key] = (source, saved.epoch)
         self._holds.declare(OwnerKind.CHECKPOINT, (*key, "arriving"), [saved.state])
-        return [BlobWanted(saved.state, source, FETCH_NS, owner=OwnerKind.CHECKPOINT)]
+        tenant = self._tenant_of(job.row.user, job.row.home, source)
+        owner = OwnerKind.CHECKPOINT
+        return [BlobWanted(saved.state, source, FETCH_NS, owner=owner, tenant=tenant)]
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         """Record and replicate the checkpoint, if any, that a newly stored blob contains."""
@@ -153,7 +153,8 @@ class Checkpoints:
         saved = {shard: row.saved for shard, row in enumerate(job.shards) if row.saved is not None}
         for shard, cid in saved.items():
             self._holds.declare(owner, (job.name, shard), [cid])
+        tenant = self._tenant_of(job.row.user, job.row.home, source, *others)
         return [
-            BlobWanted(cid, source, FETCH_NS, others=tuple(others), owner=owner)
+            BlobWanted(cid, source, FETCH_NS, others=tuple(others), owner=owner, tenant=tenant)
             for cid in saved.values()
         ]

@@ -173,7 +173,7 @@ class JobCoordinator:
         self._starts = FollowerStarts(self.store, replicator, rng)
         self._accepting: dict[JobId, ActiveJob] = {}
         """The strict submissions that are not durable yet."""
-        self._blobs = JobBlobs(me, self.holds, replicator, self.leases.checkpoints)
+        self._blobs = JobBlobs(context, replicator, self.leases.checkpoints)
         self.sizer = None if zones is None else ChildSizer(me, loads, self.broker, zones)
         self._splitter = self.sizer and Splitter(
             me, cluster, self.store, self.leases, replicator, self.sizer, scout, rng

@@ -3,23 +3,24 @@
 from collections.abc import Iterable
 
 from meshd.core import BlobWanted, Effect, OwnerKind
-from meshd.network.blobs.holds import Holds
+from meshd.network.context import NodeContext
 from meshd.scheduler.jobs.coordinator.checkpoints import Checkpoints
 from meshd.scheduler.jobs.coordinator.job import ActiveJob
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.shared_blobs import shared_blobs
 from meshd.scheduler.jobs.timing import FETCH_NS
-from protocols.types import SECOND, Cid, JobId, NodeId
+from protocols.types import SECOND, Cid, JobId
 
 
 class JobBlobs:
     """Holds the blobs of each running job, and knows which jobs still wait for one."""
 
     def __init__(
-        self, me: NodeId, holds: Holds, replicator: JobReplicator, checkpoints: Checkpoints
+        self, context: NodeContext, replicator: JobReplicator, checkpoints: Checkpoints
     ) -> None:
-        self._me = me
-        self._holds = holds
+        self._me = context.me
+        self._holds = context.holds
+        self._tenant_of = context.cluster.tenant_of
         self._replicator = replicator
         self._checkpoints = checkpoints
         self._fetching: dict[Cid, dict[JobId, None]] = {}
@@ -37,8 +38,10 @@ class JobBlobs:
         self._holds.mark_shared(shared_blobs(job.row.spec))
         for cid in absent:
             self._fetching.setdefault(cid, {})[job.name] = None
+        tenant = self._tenant_of(job.row.user, job.row.home, source, *others)
+        kind = OwnerKind.JOB
         return [
-            BlobWanted(cid, source, lifetime_ns, others=tuple(others), owner=OwnerKind.JOB)
+            BlobWanted(cid, source, lifetime_ns, others=tuple(others), owner=kind, tenant=tenant)
             for cid in absent
         ]
 

@@ -66,9 +66,7 @@ class Leases:
         self._loads = loads
         self._store = store
         self.held_inputs = inputs = HeldInputs(context)
-        self.checkpoints = checkpoints = Checkpoints(
-            context.me, store, replicator, context.holds, context.cluster.pace
-        )
+        self.checkpoints = checkpoints = Checkpoints(context, store, replicator)
         self.grants = LeaseGrants(context, loads, store, replicator, rule, checkpoints, inputs)
         self.deliveries = Deliveries(
             context.router, context.cluster, loads, store, self.grants, checkpoints

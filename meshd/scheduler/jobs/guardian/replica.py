@@ -2,8 +2,12 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 
+from msgspec import UNSET
+
+from meshd.cluster.cluster import TenantOf
 from meshd.core import BlobPushed, BlobWanted, Effect, OwnerKind
 from meshd.network.blobs.holds import Holds
 from meshd.network.blobs.server import PUSHED_MAX
@@ -71,6 +75,7 @@ class ReplicatedJob:
     holds: Holds
     local_deadline: Callable[[JobId, Instant], Instant] = lambda job, date: date
     """Returns the mission time at which a job's deadline has surely passed, given its date."""
+    tenant_of: TenantOf = lambda party, *nodes: UNSET
     lapsed: bool = False
     """Whether the job was abandoned long after its deadline without a committed end."""
 
@@ -96,6 +101,7 @@ class ReplicatedJob:
 
     home: NodeId | None = None
     """The node at which the job was submitted, or None if that is unknown."""
+    user: str | None = None
     long_id: JobId | None = None
     """The id that the user gave if the job's identity shortens it, or None."""
     predecessor: JobId | None = None
@@ -258,6 +264,7 @@ class ReplicatedJob:
         row = job_row_from(self.raft.rows)
         spec = row.spec
         self.home = row.home
+        self.user = row.user
         self.needs = GuardianNeeds.from_row(row)
         self.long_id = row.long_id
         if row.following and spec.outputs_of:
@@ -306,10 +313,9 @@ class ReplicatedJob:
         self.holds.declare(kind, (self.raft.job, None), cids)
         others = tuple(node for node in holders if node != source)
         fallbacks = () if source == me else self.raft.others
-        return [
-            BlobWanted(cid, source, FETCH_NS, others=others, fallbacks=fallbacks, owner=kind)
-            for cid in cids
-        ]
+        wanted = partial(BlobWanted, others=others, fallbacks=fallbacks, owner=kind)
+        tenant = self.tenant_of(self.user, self.home, source, *self.raft.others)
+        return [wanted(cid, source, FETCH_NS, tenant=tenant) for cid in cids]
 
     def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
         """Push the job's small blobs to newly invited guardians, without waiting for requests."""
@@ -337,7 +343,8 @@ class ReplicatedJob:
         self.arriving[checkpoint.shard] = checkpoint
         kind = OwnerKind.ARRIVING_COPY
         self.holds.declare(kind, (self.raft.job, checkpoint.shard), [checkpoint.state])
-        return [BlobWanted(checkpoint.state, source, FETCH_NS, owner=kind)]
+        tenant = self.tenant_of(self.user, self.home, source) if self.keeps_blobs else UNSET
+        return [BlobWanted(checkpoint.state, source, FETCH_NS, owner=kind, tenant=tenant)]
 
     def end_checkpoint_fetch(self, shard: int, *, is_stored: bool) -> None:
         """Let an arriving checkpoint replace its shard's last one, or else abandon it."""

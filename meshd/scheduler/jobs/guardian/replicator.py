@@ -542,7 +542,9 @@ class JobReplicator:
         )
         raft: RaftNode = RaftNode(self._me, name, config)
         sleep = GroupSleep(raft, self.routes, self.idle.may_quiesce)
-        replica = ReplicatedJob(raft, sleep, self._holds, self._local_deadline)
+        replica = ReplicatedJob(
+            raft, sleep, self._holds, self._local_deadline, self._cluster.tenant_of
+        )
         self._table.add(name, replica)
         return replica
 

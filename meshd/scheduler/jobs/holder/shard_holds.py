@@ -2,12 +2,13 @@
 
 from collections.abc import Container
 
+from meshd.cluster.cluster import Cluster
 from meshd.core import BlobWanted, OwnerKind
 from meshd.network.blobs.holds import Holds
 from meshd.scheduler.jobs.holder.held_shard import HeldShard, Lease, RunState
 from meshd.scheduler.jobs.job_ids import parse_id
 from meshd.scheduler.jobs.receipts import ReceiptSigner
-from protocols.types import Cid, NodeId
+from protocols.types import Cid
 
 
 class ShardHolds:
@@ -20,7 +21,7 @@ class ShardHolds:
         self._fetching: dict[Lease, HeldShard] = {}
         """The shards that have not yet received all of their inputs."""
 
-    def add(self, shard: HeldShard, me: NodeId, *, is_in_batch: bool) -> list[BlobWanted]:
+    def add(self, shard: HeldShard, cluster: Cluster, *, is_in_batch: bool) -> list[BlobWanted]:
         """Hold the blobs of a newly accepted shard, and return the requests for those it awaits.
 
         A shard of a batch does not ask for the blobs that are stored already.
@@ -34,7 +35,7 @@ class ShardHolds:
         shard.missing = tuple(dict(wanted))
         self._fetching[shard.lease] = shard
         self._holds.declare(OwnerKind.SHARD, shard.lease, dict(shard.blobs))
-        return shard.requests(wanted, me) if wanted else []
+        return shard.requests(wanted, cluster) if wanted else []
 
     def update(self, shard: HeldShard) -> None:
         """Hold a shard's present inputs, checkpoints and outputs, and nothing else."""

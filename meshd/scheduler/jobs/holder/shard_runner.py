@@ -133,7 +133,7 @@ class ShardRunner:
         self._directory = context.cluster.directory
         self._forecast_end = forecast_end
         self._features = partial(advertised_by, context.cluster, me)
-        self._outages = context.cluster.outages
+        self._cluster = context.cluster
         self.holds = context.holds
         self._blobs = ShardHolds(self.holds, receipts, context.pins)
         self.policy = policy
@@ -175,7 +175,7 @@ class ShardRunner:
             schedule=self.schedule,
             supply=self.supply,
             admission=self.admission,
-            outages=self._outages,
+            outages=self._cluster.outages,
             pace=pace,
             preemptible=self._preemption.losses,
             lowest_preemptible=self._preemption.lowest_priority,
@@ -253,14 +253,14 @@ class ShardRunner:
         if code := refusal or image_refusal(offer, self._features):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         run_ns = self.policy.run_ns(expected_ns)
-        outage = self._outages.obstacle(self._me, now, run_ns)
+        outage = self._cluster.outages.obstacle(self._me, now, run_ns)
         if decline := untimely_decline(offer, run_ns, task.gpu_share, self.supply, outage, now):
             return [self._messenger.send(scheduler, decline, now)]
         task.job = offer.job
         task.starts_by = latest_start(offer, run_ns, trip_ns)
         is_in_batch = expected_ns <= BATCH_NS and self._has_queued(offer.job)
         shard = self._hold(scheduler, with_own_wheels(offer, self._features), task, now)
-        effects: list[Effect] = [*self._blobs.add(shard, self._me, is_in_batch=is_in_batch)]
+        effects: list[Effect] = [*self._blobs.add(shard, self._cluster, is_in_batch=is_in_batch)]
         if displaced is not None:
             effects += self._hand_back(displaced, DISPLACED, now)
         if displaced is not None or not shard.missing:
@@ -284,7 +284,7 @@ class ShardRunner:
         if refusal := self.beside.refusal(origin, offer, now):
             return [self._messenger.send(origin, refusal, now)]
         shard = self._hold(origin, offer, None, now)
-        effects = [*self._blobs.add(shard, self._me, is_in_batch=False), *self._start(now)]
+        effects = [*self._blobs.add(shard, self._cluster, is_in_batch=False), *self._start(now)]
         return [*effects, self._messenger.send(origin, Accept(*shard.lease), now)]
 
     def _has_queued(self, job: JobId) -> bool:
@@ -323,7 +323,7 @@ class ShardRunner:
             return self._start(now)
         if not ready.inputs:
             self.schedule.mark_first(lease)
-        wanted = shard.requests(shard.add_inputs(ready), self._me)
+        wanted = shard.requests(shard.add_inputs(ready), self._cluster)
         self._blobs.update(shard)
         return [*wanted, *self._start(now)]
 
@@ -460,7 +460,7 @@ class ShardRunner:
         for shard in self._blobs.awaiting(cid):
             is_cut_off = shard.lost and code == "fetch-timeout"
             if is_cut_off and self._gaps.is_intermittent(shard.scheduler, now):
-                effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._me)
+                effects += shard.requests((b for b in shard.blobs if b[0] == cid), self._cluster)
             elif is_cut_off or (shard.lost and shard.offer.guardians):
                 effects += self._drop(shard.lease, now)
             elif shard.state is RunState.FETCHING:
@@ -626,12 +626,12 @@ class ShardRunner:
     def _make_way(self, now: Instant) -> list[Effect]:
         """Hand back the shards that cannot finish before this node's next planned outage."""
         shards = [self.held[lease] for tasks in self.schedule.view() for lease in tasks]
-        late = meeting_outage(shards, self._outages, self._me, now)
+        late = meeting_outage(shards, self._cluster.outages, self._me, now)
         return [e for at in late for e in self._hand_back(at, "outage", now, now + OUTAGE_RETRY_NS)]
 
     def on_outages_changed(self, now: Instant) -> list[Effect]:
         """Hand back the shards that an outage would interrupt, and start others in their slots."""
-        return self._start(now) if self._outages.may_stop(self._me) else []
+        return self._start(now) if self._cluster.outages.may_stop(self._me) else []
 
     def hand_back_stranded(self, now: Instant) -> list[Effect]:
         """Hand back the shards that run on a sick GPU, and those that can no longer get GPUs."""
@@ -674,7 +674,7 @@ class ShardRunner:
                 effects += self._run_beside(self.held[lease], now)
             else:
                 self.schedule.ready(lease, now)
-        effects += self._make_way(now) if self._outages.may_stop(self._me) else []
+        effects += self._make_way(now) if self._cluster.outages.may_stop(self._me) else []
         unpowered: list[Lease] = []
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now, unpowered)):
             effects += self._run(self.held[lease], now)

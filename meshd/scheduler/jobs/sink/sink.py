@@ -208,7 +208,11 @@ class Sink:
         self.holds.declare(kind, key, cids)
         # A store's first small blob creates a database, which takes about a dozen fsyncs.
         wait_ns = FETCH_NS + 3 * self._directory.commit_delay_ns(ready.holder)
-        return [BlobWanted(cid, ready.holder, wait_ns, priority, owner=kind) for cid in cids]
+        tenant = self._ownership.tenant_of(ready.user, home, scheduler, ready.holder)
+        return [
+            BlobWanted(cid, ready.holder, wait_ns, priority, owner=kind, tenant=tenant)
+            for cid in cids
+        ]
 
     def _is_foreign(self, scheduler: NodeId, ready: ResultReady) -> bool:
         """Return whether a result is another operator's. Its leader stands for an unknown home."""
