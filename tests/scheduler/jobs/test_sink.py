@@ -62,7 +62,7 @@ def messages(effects: list[Effect]) -> list[tuple[NodeId, JobMessage]]:
 def test_a_result_is_fetched_stored_and_acknowledged() -> None:
     sink = make_sink()
     assert sink.on_ready(LEADER, ready(), T0) == [
-        BlobWanted(OUT, B, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT)
+        BlobWanted(OUT, B, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT, tenant="//")
     ]
     persist, report, message = sink.on_blob_stored(OUT, T0)
     assert isinstance(persist, Persist) and persist.key == "result/j/0"
@@ -81,7 +81,9 @@ def test_a_later_epoch_replaces_the_fetch_from_the_old_holder() -> None:
     sink = make_sink()
     sink.on_ready(LEADER, ready(), T0)
     effects = sink.on_ready(LEADER, ready(OTHER, 2, C), T0)
-    assert effects == [BlobWanted(OTHER, C, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT)]
+    assert effects == [
+        BlobWanted(OTHER, C, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT, tenant="//")
+    ]
     assert OUT not in sink.holds
     assert sink.on_blob_stored(OUT, T0) == []
     assert messages(sink.on_blob_stored(OTHER, T0)) == [(LEADER, ResultStored(J, 0, 2, OTHER))]
@@ -126,7 +128,7 @@ def test_a_result_that_cannot_be_fetched_is_reported() -> None:
     assert note == Note("result-unfetched", {"job": J, "code": "fetch-timeout"})
     assert messages([message]) == [(LEADER, ResultUnavailable(J, 0, 1, "fetch-timeout"))]
     assert sink.on_ready(LEADER, ready(), T0) == [
-        BlobWanted(OUT, B, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT)
+        BlobWanted(OUT, B, 60 * SECOND, owner=OwnerKind.ARRIVING_RESULT, tenant="//")
     ]
 
 
@@ -170,6 +172,8 @@ def test_a_result_is_fetched_with_its_announced_priority(
 ) -> None:
     sink = make_sink()
     effects = sink.on_ready(LEADER, replace(ready(), priority=announced), T0)
-    assert effects == [BlobWanted(OUT, B, 60 * SECOND, fetched, owner=OwnerKind.ARRIVING_RESULT)]
+    assert effects == [
+        BlobWanted(OUT, B, 60 * SECOND, fetched, owner=OwnerKind.ARRIVING_RESULT, tenant="//")
+    ]
     sink.on_blob_stored(OUT, T0)
     assert bool(sink.rows[J, 0].urgent) == (fetched == 10)
