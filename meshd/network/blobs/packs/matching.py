@@ -6,6 +6,7 @@ Here only a short window of each cell is searched, because Zstandard finds the e
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import cache
 from typing import NamedTuple
 
 import numpy as np
@@ -67,11 +68,12 @@ class Matcher:
     def locate(self, cell: bytes) -> Place | None:
         """Return where a cell of the new blob would begin in a base, or None if it is in none."""
         weak = None
+        windows = cache(lambda length: _unique(_checksums(cell[:length], 1)))
         for base in self.sizes:
             index = self._indexes.get(base) or self._index(base)
             if not len(index.checksums):
                 continue
-            wanted, offsets = _unique(_checksums(cell[: max(WINDOW_BYTES, 4 * index.stride)], 1))
+            wanted, offsets = windows(max(WINDOW_BYTES, 4 * index.stride))
             found = index.checksums.searchsorted(wanted).clip(max=len(index.checksums) - 1)
             hits = index.checksums[found] == wanted
             votes = Counter((index.positions[found[hits]] - offsets[hits]).tolist())

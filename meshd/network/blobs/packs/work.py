@@ -26,7 +26,7 @@ from protocols.types import Cid
 SAVING_MIN = 0.1
 """Smallest share of a blob that its pack must be predicted to save."""
 
-PACKING_BPS = 320e6
+PACKING_BPS = 200e6
 """Rate at which a modest CPU packs and then unpacks. A route near it requires a larger saving."""
 
 SEARCH_BPS = 240e6
