@@ -30,11 +30,10 @@ from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.tasks import task_group
 from meshd.host.workers.scratch import scratch_folder
-from meshd.scheduler.jobs.holder.held_shard import RunState
+from meshd.scheduler.jobs.holder.held_shard import HeldShard, RunState
 from protocols.errors import MeshError
 from protocols.jobspec import PIPE_VARIABLE
 from protocols.stream import Target
-from protocols.types import NodeId
 
 if TYPE_CHECKING:
     from meshd.daemon.applications.streams import MeshStream
@@ -105,11 +104,11 @@ class PipedShards:
         path = self._folder / str(next(self._numbers))
         return socket.create_server(str(path), family=socket.AF_UNIX)
 
-    def _coordinator_of(self, run: str) -> NodeId | None:
-        """Return the coordinator of a running shard, or None if the run has ended."""
+    def _held(self, run: str) -> HeldShard | None:
+        """Return the node's record of a running shard, or None if the run has ended."""
         held = self._context.node.scheduler.runner.held.values()
         running = (shard for shard in held if shard.state is RunState.RUNNING)
-        return next((shard.scheduler for shard in running if shard.run == run), None)
+        return next((shard for shard in running if shard.run == run), None)
 
     async def _serve_run(self, shard: RunShard, listener: socket.socket) -> None:
         run = shard.run
@@ -118,10 +117,11 @@ class PipedShards:
             if pipe is None:
                 return
             async with pipe:
-                if (coordinator := self._coordinator_of(run)) is not None:
+                if (held := self._held(run)) is not None:
                     verdict = partial(self._is_unharmed, run)
                     gpus = shard.gpus or None
-                    ours = WorkerPipe(self._context, pipe, coordinator, verdict, gpus)
+                    user = held.offer.user
+                    ours = WorkerPipe(self._context, pipe, held.scheduler, verdict, gpus, user)
                     await self._join(run, ours)
         await trio.sleep(EXIT_S)
         self._workers.stop(run)
@@ -143,7 +143,7 @@ class PipedShards:
         path = trio.Path(listener.getsockname())
         pipe = None
         with trio.socket.from_stdlib_socket(listener) as listening:
-            while pipe is None and self._coordinator_of(run) is not None:
+            while pipe is None and self._held(run) is not None:
                 with trio.move_on_after(_POLL_S):
                     pipe = trio.SocketStream((await listening.accept())[0])
         with suppress(OSError):

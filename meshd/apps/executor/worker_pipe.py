@@ -57,6 +57,7 @@ class WorkerPipe:
         is_unharmed: Waits for the verdict on the worker's run, given the kernel's counters before
             and after they have changed.
         gpus: The worker's GPUs, if it has any.
+        user: The executor's user, or None for the owner of the caller's node.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class WorkerPipe:
         node: NodeId,
         is_unharmed: Callable[[KernelCounts, KernelCounts], Awaitable[bool]],
         gpus: GpuGrant | None = None,
+        user: str | None = None,
     ) -> None:
         self.node = node
         """The caller's node, from which stored values are fetched."""
@@ -76,6 +78,7 @@ class WorkerPipe:
         self._splitter = FetchSplitter()
         self._is_unharmed = is_unharmed
         self._gpus = gpus
+        self._user = user
         self._frame_ends = _FrameEnds()
         self._cleared = kernel_counts()
         """The kernel's counters up to which the worker's calls are known to be unharmed."""
@@ -131,7 +134,8 @@ class WorkerPipe:
 
         kind = OwnerKind.EXECUTOR
         with driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
-            driver.post(BlobWanted(cid, self.node, FETCH_NS, owner=kind))
+            tenant = self._context.node.cluster.tenant_of(self._user, self.node)
+            driver.post(BlobWanted(cid, self.node, FETCH_NS, owner=kind, tenant=tenant))
             while (size := blobs.size(cid)) is None:
                 if isinstance(end := await subscription.next(), BlobFailed):
                     message = f"the node cannot fetch the stored value {cid} [{end.code}]"

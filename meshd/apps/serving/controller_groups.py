@@ -296,7 +296,7 @@ class ControllerGroups:
         blobs = context.node.blobs
         spec = group.deployment.spec
         kind = OwnerKind.MODEL
-        versions = group.deployment, group.deployment.wanted
+        versions = group.deployment.wanted, group.deployment
         kept = (each for each in versions if self._may_keep(group, each))
         needed = tuple(dict.fromkeys(cid for each in kept for cid in each.blobs))
         if (held := self._held.get(group.term.model)) is None or held.blobs != needed:

@@ -234,9 +234,10 @@ class BlobsApi:
         Raises:
             MeshError: "bad-cid", "unknown-node" or "ambiguous-node", before the stream starts.
         """
-        return self._fetch(cids.check(cid, InputError), self._context.names.find(request.node))
+        name = cids.check(cid, InputError)
+        return self._fetch(name, self._context.names.find(request.node), self._context.caller.user)
 
-    async def _fetch(self, cid: Cid, source: NodeId) -> AsyncIterator[FetchReport]:
+    async def _fetch(self, cid: Cid, source: NodeId, user: str) -> AsyncIterator[FetchReport]:
         def concerned(notification: Notification) -> bool:
             return isinstance(notification, BlobFailed | BlobStored) and notification.cid == cid
 
@@ -244,7 +245,9 @@ class BlobsApi:
         rate = _Rate()
         stall = _Stall(lambda: obstacle_to(self._context, source))
         with self._driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
-            self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS, owner=kind))
+            tenant = self._context.node.cluster.tenant_of(user, self._context.me, source)
+            wanted = BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS, owner=kind, tenant=tenant)
+            self._driver.post(wanted)
             is_stored = await self._is_intact(cid)
             if not is_stored and await self._has_resumed(cid):
                 # A fast fetch ends before the first periodic report, and its record goes with it.

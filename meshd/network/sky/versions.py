@@ -393,8 +393,9 @@ class SkyVersions:
             download.source = self._holders.choose(holders, size, download, since, now)
             if download.source is not None:
                 sources |= dict.fromkeys(missing, download.source)
+        kind = OwnerKind.SKY  # Every node may read every version, so all are one tenant's.
         effects: list[Effect] = [
-            BlobWanted(cid, source, FETCH_PATIENCE_NS, SKY_PRIORITY, owner=OwnerKind.SKY)
+            BlobWanted(cid, source, FETCH_PATIENCE_NS, SKY_PRIORITY, owner=kind, tenant="sky")
             for cid, source in sources.items()
             if self._fetching.get(cid) != source
         ]

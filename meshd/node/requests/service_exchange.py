@@ -114,8 +114,10 @@ class ServiceExchange:
         known = (each for each in (*self.status.guardians, self.status.home) if each)
         sites = {site_address(each.site): each.node for each in known if each.site is not None}
         source = sites.get(source, source)
+        tenant = context.node.cluster.tenant_of(context.caller.user, context.me, source)
+        kind = OwnerKind.DOWNLOAD
         for cid in (each for each in cids if each not in blobs.pins):
-            yield BlobWanted(cid, source, FETCH_NS, fallbacks=guardians, owner=OwnerKind.DOWNLOAD)
+            yield BlobWanted(cid, source, FETCH_NS, fallbacks=guardians, owner=kind, tenant=tenant)
         advanced_at = None
         stall = Countdown(context, STALL_S)
         while not (yield WaitUntil(lambda: all(cid in blobs.pins for cid in cids), ROUND_S)):

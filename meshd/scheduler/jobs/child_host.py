@@ -27,6 +27,7 @@ from meshd.scheduler.jobs.coordinator.split import (
     with_shards,
 )
 from meshd.scheduler.jobs.job_ids import is_child
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.replicated_rows import abridged, without_backups
 from meshd.scheduler.jobs.sink.sink import Sink
 from meshd.scheduler.jobs.states import JobRow, Phase, job_specs, read_job_row
@@ -106,6 +107,7 @@ class ChildHost:
         coordinator: JobCoordinator,
         sink: Sink,
         refusal_of: Callable[[NodeId], str],
+        ownership: Ownership,
         pace: Pace = REAL_TIME,
     ) -> None:
         self._me = me
@@ -113,6 +115,7 @@ class ChildHost:
         self._sink = sink
         self._holds = sink.holds
         self._refusal_of = refusal_of
+        self._ownership = ownership
         self._pace = pace
         lifetime_ns = pace.stretch(CHILD_MESSAGE_NS)
         self._messenger = Messenger(
@@ -198,13 +201,17 @@ class ChildHost:
             spec = with_shards(spec, spec.shards[: max(1, sizer.own_capacity(spec, now))])
         until = now + self._pace.stretch(CHILD_LEASE_NS)
         files = ChildFiles.of(spec, starts_whole=parent == self._me or not is_divisible(spec))
-        child = HostedChild(parent, spec, until, files, start.user)
+        child = HostedChild(
+            parent, spec, until, files, self._ownership.local_user(start.user, parent)
+        )
         if start.input_names and len(start.input_names) == offered:
             child.input_names = start.input_names[: len(spec.shards)]
         child.taken = len(spec.shards) if len(spec.shards) < offered else None
         self.children[start.child] = child
         self._holds.declare(OwnerKind.CHILD, start.child, files.missing)
-        wanted = (BlobWanted(cid, parent, FETCH_NS, owner=OwnerKind.CHILD) for cid in files.missing)
+        tenant = self._ownership.tenant_of(start.user, parent)
+        kind = OwnerKind.CHILD
+        wanted = (BlobWanted(c, parent, FETCH_NS, owner=kind, tenant=tenant) for c in files.missing)
         child.submit_at = now if files.can_start else None
         answer = ChildReport(start.child, "", taken=child.taken)
         return [self._messenger.send(parent, answer, now), *wanted]

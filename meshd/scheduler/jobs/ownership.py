@@ -14,6 +14,9 @@ from protocols.types import NodeId
 OTHER_OPERATOR = "other-operator"
 """The error code of a request about work that belongs to another operator than the node's."""
 
+USER_CHARS_MAX = 128
+"""Maximum length of a user's id in a message."""
+
 
 def trusts_others(policy: TrustPolicy) -> bool:
     """Return whether a node trusts several operators, and so shares its mesh with others."""
@@ -58,6 +61,13 @@ class Ownership:
         own = self._trust.operator_of(self._me) or ""
         owner, *others = (self.owner(node) or own for node in nodes)
         return "/".join([owner, ",".join(sorted(set(others) - {owner})), party or ""])
+
+    def local_user(
+        self, user: str | None, home: NodeId | None, recorded: NodeId | None = None
+    ) -> str | None:
+        """Return a user as this node names it to holders, which take it for its operator's."""
+        is_own = self.has_say(self._me, home, recorded)
+        return user if is_own else self.tenant_of(user, home)[:USER_CHARS_MAX]
 
     def has_say(self, node: NodeId, home: NodeId | None, recorded: NodeId | None = None) -> bool:
         """Return whether a request at `node` counts for the work of `home`. See `owner`."""

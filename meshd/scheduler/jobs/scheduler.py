@@ -291,6 +291,7 @@ class Scheduler:
                 self.coordinator,
                 self.sink,
                 self.runner.child_refusal,
+                self.ownership,
                 self._cluster.pace,
             )
         self.coordinator.deliveries.local_sink = None if self.host else self._on_ready

@@ -456,7 +456,9 @@ class CallServer:
         message = f"{name} keeps its program, because {here} has not received the new one in time"
         advice = "check its disk and its links, and try again"
         reply = ServiceReply(call.number, "blob-missing", f"{message}; {advice}", is_final=False)
-        fetches = (BlobWanted(cid, source, FETCH_NS, owner=OwnerKind.DOWNLOAD) for cid in missing)
+        tenant = self._cluster.tenant_of(service.row.user, self._me, source)
+        kind = OwnerKind.DOWNLOAD
+        fetches = (BlobWanted(cid, source, FETCH_NS, owner=kind, tenant=tenant) for cid in missing)
         return [*fetches, *self._send(source, reply, now)]
 
     def _log_reply(self, call: ServiceCall, log: Sequence[LoggedTurn], turns: int) -> ServiceReply:

@@ -492,8 +492,10 @@ class StandingOrigin:
                 priority = URGENT_PRIORITY if outcome.urgent else job.row.order.spec.priority
                 wait_ns = self._pace.stretch(FETCH_NS)
                 node = member.row.node
+                tenant = self._cluster.tenant_of(f"standing {job.row.order.job}", self._me, node)
+                kind = OwnerKind.STANDING_RESULT
                 effects += [
-                    BlobWanted(cid, node, wait_ns, priority, owner=OwnerKind.STANDING_RESULT)
+                    BlobWanted(cid, node, wait_ns, priority, owner=kind, tenant=tenant)
                     for cid in outcome.cids
                 ]
         self._collection.hold_arriving(member)

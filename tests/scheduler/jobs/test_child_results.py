@@ -28,7 +28,7 @@ def test_a_sink_counts_the_results_of_a_child_of_a_retry():
 def test_a_late_result_of_a_deleted_child_is_not_fetched():
     me = NodeId("me")
     sink = lone_sink(me, lambda cid: 0)
-    host = ChildHost(me, None, sink, lambda node: "")
+    host = ChildHost(me, None, sink, lambda node: "", None)
     late = ResultReady(
         job=JobId(f"job{CHILD_MARK}5c98488c"),
         shard=0,

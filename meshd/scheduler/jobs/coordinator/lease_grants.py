@@ -38,6 +38,7 @@ from meshd.scheduler.jobs.coordinator.setback_table import OUTAGE, Cause, Setbac
 from meshd.scheduler.jobs.coordinator.store import JobStore
 from meshd.scheduler.jobs.guardian.replicator import JobReplicator
 from meshd.scheduler.jobs.job_ids import is_task
+from meshd.scheduler.jobs.ownership import Ownership
 from meshd.scheduler.jobs.replicated_rows import TERM_BITS
 from meshd.scheduler.jobs.states import Phase
 from meshd.scheduler.jobs.timing import LONG_LEASE_NS, QUIET_SHARD_NS, RESTING_LEASE_NS
@@ -99,8 +100,10 @@ class LeaseGrants:
         rule: OwnPlacement | None,
         checkpoints: Checkpoints,
         held_inputs: HeldInputs,
+        ownership: Ownership,
     ) -> None:
         self._context = context
+        self._ownership = ownership
         self._rule = rule
         me = self._me = context.me
         self._cluster = context.cluster
@@ -253,6 +256,7 @@ class LeaseGrants:
         offer = replace(
             offers.offer_of(job, shard, self._me, lease_ns, self._leaders(job.name), now),
             expected_ns=lot.work_ns,
+            user=self._ownership.local_user(job.row.user, job.row.home, job.row.owner),
             options=offers.options_of(job.row.spec, job.spec_of(shard), features, name),
             sources=holders.sources_for(self._context, lot, node, now),
             is_turn=job.name in self._store.service_turns or None,

@@ -67,7 +67,9 @@ class Leases:
         self._store = store
         self.held_inputs = inputs = HeldInputs(context)
         self.checkpoints = checkpoints = Checkpoints(context, store, replicator)
-        self.grants = LeaseGrants(context, loads, store, replicator, rule, checkpoints, inputs)
+        self.grants = LeaseGrants(
+            context, loads, store, replicator, rule, checkpoints, inputs, ownership
+        )
         self.deliveries = Deliveries(
             context.router, context.cluster, loads, store, self.grants, checkpoints
         )

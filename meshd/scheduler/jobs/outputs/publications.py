@@ -19,7 +19,6 @@ from meshd.cluster.conditions import Role
 from meshd.core import (
     BlobFailed,
     BlobStored,
-    BlobWanted,
     Effect,
     Event,
     JobInspected,
@@ -56,7 +55,7 @@ from meshd.scheduler.jobs.outputs.refusals import (
     refusal_of,
     standing_refusal,
 )
-from meshd.scheduler.jobs.outputs.second_copies import COPY_FETCH_NS, CopyReceiver, SecondCopies
+from meshd.scheduler.jobs.outputs.second_copies import CopyReceiver, SecondCopies, copy_requests
 from meshd.scheduler.jobs.outputs.surplus_copies import SurplusCopies
 from meshd.scheduler.jobs.outputs.unsettled import (
     OutputPage,
@@ -588,8 +587,8 @@ class Publications(DeadlineReporter):
             return [self._courier.send(maker, OutputsCopied(*key, code or "fetches-full"), now)]
         cids = sorted({file.cid for file in request.files})
         self._copies[key] = _Copy(request, set(cids))
-        self._files.holds.declare(OwnerKind.OUTPUTS, owner_key(key), cids)
-        return [BlobWanted(cid, maker, COPY_FETCH_NS, owner=OwnerKind.OUTPUTS) for cid in cids]
+        self._files.holds.declare(OwnerKind.OUTPUTS, owner_key(key), (f.cid for f in request.files))
+        return copy_requests(self._cluster, cids, maker)
 
     def _on_fetched(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
         effects: list[Effect] = []

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from meshd.base.waits import Backoff
+from meshd.cluster.cluster import Cluster
 from meshd.core import (
     BlobFailed,
     BlobStored,
@@ -261,6 +262,13 @@ class SecondCopies:
         return self.retries.send(node, [node], request, now)
 
 
+def copy_requests(cluster: Cluster, cids: list[Cid], source: NodeId) -> list[Effect]:
+    """Return the requests for copies of published files, which all users may read."""
+    tenant = cluster.tenant_of("every user", source)
+    kind = OwnerKind.OUTPUTS
+    return [BlobWanted(cid, source, COPY_FETCH_NS, owner=kind, tenant=tenant) for cid in cids]
+
+
 class CopyReceiver:
     """Fetches the copies that other holders ask for, one page for each of them at a time.
 
@@ -295,7 +303,7 @@ class CopyReceiver:
             return self._finish(source, request, code, now)
         self.fetching[source] = (request, set(cids))
         self._files.holds.declare(OwnerKind.OUTPUTS, source, cids)
-        return [BlobWanted(cid, source, COPY_FETCH_NS, owner=OwnerKind.OUTPUTS) for cid in cids]
+        return copy_requests(self._courier.cluster, cids, source)
 
     def on_fetched(self, event: BlobStored | BlobFailed, now: Instant) -> list[Effect]:
         effects: list[Effect] = []

@@ -4,8 +4,9 @@ from collections import deque
 from dataclasses import dataclass, field
 from functools import partial
 
-from msgspec import msgpack
+from msgspec import UNSET, msgpack
 
+from meshd.cluster.cluster import TenantOf
 from meshd.core import BlobWanted, Effect, OwnerKind, Persist
 from meshd.scheduler.jobs.timing import FETCH_NS, earliest
 from meshd.scheduler.replication.copy_progress import CopyProgress
@@ -303,7 +304,7 @@ class ServiceGroup:
         is_urgent = raft.is_leader or self.is_stopped
         return self.write_behind.update(states, raft.pace, now, is_urgent=is_urgent)
 
-    def fetch(self) -> list[Effect]:
+    def fetch(self, tenant_of: TenantOf) -> list[Effect]:
         """Request the missing blobs from the leader, with the other guardians as fallbacks."""
         raft = self.raft
         sources = [node for node in self.guardians if node != raft.me]
@@ -314,6 +315,7 @@ class ServiceGroup:
         new = [(cid, node) for cid, node in wanted.items() if self.fetching.get(cid) != node]
         self.fetching = wanted
         kind = OwnerKind.GUARDED_SERVICE
-        return [
-            BlobWanted(cid, node, FETCH_NS, fallbacks=raft.others, owner=kind) for cid, node in new
-        ]
+        known = self.pointer.definition if new and self.pointer else None
+        tenant = tenant_of(known.user, known.origin, *wanted.values()) if known else UNSET
+        request = partial(BlobWanted, fallbacks=raft.others, owner=kind, tenant=tenant)
+        return [request(cid, node, FETCH_NS) for cid, node in new]

@@ -286,7 +286,7 @@ class ServiceGroups:
         effects += [self._send(group, node, message, now) for node, message in output.messages]
         if group.pointer is not None:
             effects += self._on_step(group, now)
-        return effects + group.fetch()
+        return effects + group.fetch(self._context.cluster.tenant_of)
 
     def _hold(self, group: ServiceGroup, before: GroupPointer | None) -> None:
         """Hold a group's blobs, and keep superseded states and programs from filling the cache."""
