@@ -118,8 +118,8 @@ class Duty:
 
     @property
     def program(self) -> tuple[Cid, ...]:
-        """The blobs of the program that runs, and of its successor."""
-        return tuple(dict.fromkeys((*self.row.order.spec.cids, *self.latest_order.spec.cids)))
+        """The blobs of any successor, and of the program that runs."""
+        return tuple(dict.fromkeys((*self.latest_order.spec.cids, *self.row.order.spec.cids)))
 
     @property
     def problem(self) -> str:
