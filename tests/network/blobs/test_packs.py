@@ -124,7 +124,7 @@ def test_a_source_whose_packing_hangs_sends_the_blob_as_it_is(monkeypatch):
 @pytest.mark.long
 @pytest.mark.parametrize("restarted", [None, "ground", "sat"])
 def test_a_pack_resumes_in_later_passes(restarted, packings):
-    """Each pass carries 60 kB, the source's pack is deleted in every gap, and a crash tears pieces."""
+    """A pass carries 60 kB, the source deletes the pack in each gap, and a crash tears pieces."""
     world = mesh(PASSES, 8e3)
     world.host("ground").blobs.keeps_released = False
     data = table(900_000)
