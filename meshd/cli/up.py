@@ -126,9 +126,8 @@ SETTINGS: dict[str, Any] = {
     "need.",
     "throughput_bps": "Data rate that this node can sustain, such as 10Gb/s. It only sizes the "
     "default of --transfer-memory-mb, and limits no link. Default: 4Gb/s.",
-    "compress": "Compress the letters, logs, small blobs and other single messages that this node "
-    "sends on slow routes. Turn it off if one may mix a secret with a stranger's text. Default: "
-    "on.",
+    "compress": "Compress the files, letters, logs and orders that this node sends on slow routes. "
+    "Turn it off if one may mix a secret with a stranger's text. Default: on.",
     "blobs_max_mb": "Disk space for stored files (blobs), such as 20G, or in MiB. Default: half "
     "of the space that would be free without them, and at least 2048.",
     "files_max_age": "Remove this node's published files at this age, such as 30d. Default: never.",

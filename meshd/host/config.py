@@ -309,8 +309,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `transfer_memory_mb`, and limits no link.
     """
     compress: bool = True
-    """Whether to compress the letters, logs, small blobs and other single messages that this node
-    sends on slow routes. A relay sees their lengths, which then depend on their content.
+    """Whether to compress the files, letters, logs and orders that this node sends on slow routes.
+    A relay sees their lengths, which then depend on their content.
     """
 
     @property

@@ -221,7 +221,7 @@ class NodeConfig:
     transfer_memory_mb: int = TRANSFER_MEMORY_MB
     """The memory budget for data in flight, in mebibytes."""
     compress: bool = True
-    """Whether the node compresses single payloads for slow routes."""
+    """Whether the node compresses blobs and single payloads for slow routes."""
     has_modelled_data: bool = False
     """Whether the node runs in a simulation, whose made-up letters and files must not shrink."""
 
@@ -339,7 +339,9 @@ class Node:
         encryption = Encryption(router, cluster, authenticator, cipher)
         self.forwarder = self._new_forwarder(encryption, _peek_seed(rng))
         self.gossip = Gossip(context, rng, signer, verifier, self.trust, scope_of(router, cluster))
-        self.blobs = Blobs(context, is_standalone=config.instance is not None)
+        self.blobs = Blobs(
+            context, is_standalone=config.instance is not None, packs=config.compress
+        )
         self.files = PublishedFiles(
             me, cluster, self.blobs, config.store_bytes, config.file_retention
         )

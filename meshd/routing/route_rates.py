@@ -100,6 +100,10 @@ class RouteRates:
         """Return the rate from this node to another."""
         return self._rate_bps(self._me, node, now)
 
+    def searched_to_bps(self, node: NodeId, now: Instant) -> float:
+        """Return the rate from this node to another, even in a mesh without a thin link."""
+        return self._searched_bps(self._me, node, now)
+
     def from_bps(self, node: NodeId, now: Instant) -> float:
         """Return the rate from another node to this one."""
         return self._rate_bps(node, self._me, now)
@@ -122,8 +126,9 @@ class RouteRates:
         return transmission_ns(piece_bytes_at(rate_bps), rate_bps) if rate_bps < THIN_BPS else 0
 
     def _rate_bps(self, source: NodeId, destination: NodeId, now: Instant) -> float:
-        if not self.has_thin_links():
-            return math.inf
+        return self._searched_bps(source, destination, now) if self.has_thin_links() else math.inf
+
+    def _searched_bps(self, source: NodeId, destination: NodeId, now: Instant) -> float:
         thin_links = self._router.thin_links
         if not self._until - REUSE_NS <= now < self._until or thin_links != self._thin_links:
             self._thin_links = thin_links

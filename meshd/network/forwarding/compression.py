@@ -22,6 +22,7 @@ from protocols.features import V12
 from protocols.files import FILE_PORT, CopyOutputs, FileChanges, KeepCopies
 from protocols.job import Finished, InputsReady, LogOutput, Offer
 from protocols.letter import Letter
+from protocols.pack import PACKED_BPS_MAX
 from protocols.resident import RESIDENT_PORT, ResidentOrder
 from protocols.runs import RunsReport
 from protocols.standing import ORDER_PORT, StandingOrder
@@ -46,8 +47,8 @@ PLAIN_BYTES_MIN = 256
 SAVED_BYTES_MIN = 128
 """Smallest saving that counts beside a packet's header and acknowledgement."""
 
-RATE_BPS_MAX = 100e6
-"""Fastest route that gets compression. Saving a tenth of a payload there still repays the CPU."""
+SEARCHED_BYTES_MIN = 4_096
+"""Size from which the rate of a message's route is looked up in a mesh without a thin link."""
 
 SENDING_NS_MIN = 2 * MILLISECOND
 """Shortest transmission that is worth an attempt, which takes about 50 µs even if it fails."""
@@ -124,8 +125,11 @@ class PayloadCompressor:
             return offer
         if not PLAIN_BYTES_MIN <= size <= PAYLOAD_BYTES_MAX:
             return offer
-        rate_bps = self.rates.to_bps(offer.destination, now)
-        is_slow = rate_bps <= RATE_BPS_MAX and transmission_ns(size, rate_bps) >= SENDING_NS_MIN
+        if offer.port == BLOB_PORT and size > 2 * PUSHED_BYTES_MAX:  # It is a piece of a blob.
+            return offer
+        rate_to = self.rates.searched_to_bps if size >= SEARCHED_BYTES_MIN else self.rates.to_bps
+        rate_bps = rate_to(offer.destination, now)
+        is_slow = rate_bps <= PACKED_BPS_MAX and transmission_ns(size, rate_bps) >= SENDING_NS_MIN
         if not (is_slow and self._allows(offer)):
             return offer
         payload = zstd.compress(offer.payload, level=6 if rate_bps < THIN_BPS else 3)

@@ -10,9 +10,9 @@ def fetcher(mesh: Simulation, folder):
     """Return a function that has the satellite fetch some data, and returns the bytes saved."""
 
     def saved_on(data: bytes) -> int:
-        blobs = mesh.world.node("sat").blobs
+        blobs = mesh._run.mesh.world.node("sat").blobs
         before = blobs.saved_bytes()[1]
-        cid = mesh.client("ground").put_blob(data)
+        cid = mesh.client("ground").publish("file", data)["cid"]
         mesh.client("sat").save_blob(cid, folder / "fetched", node="ground")
         assert (folder / "fetched").read_bytes() == data
         return blobs.saved_bytes()[1] - before

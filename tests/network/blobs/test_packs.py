@@ -1,5 +1,7 @@
 """Tests, in simulated time, that blobs cross slow routes as compressed differences."""
 
+from dataclasses import replace
+
 import pytest
 from msgspec import UNSET
 
@@ -53,6 +55,16 @@ def test_a_fast_route_makes_no_pack(packings):
     world = mesh(rate_bps=101e6)
     cost(world, OLD)
     assert cost(world, NEW) > len(NEW) and not packings
+
+
+def test_a_source_that_may_not_compress_makes_no_pack(packings):
+    world = mesh()
+    ground = world.host("ground")
+    world.kill("ground")
+    ground.config = replace(ground.config, compress=False)
+    world.restart("ground")
+    world.run_for(5 * SECOND)
+    assert cost(world, table(60_000)) > 60_000 and not packings
 
 
 @pytest.mark.parametrize("tenant", ["bob", UNSET])

@@ -10,7 +10,14 @@ import pytest
 
 import protocols
 from meshd.base.resident_variables import SECRETS_VARIABLE
-from meshd.core import BlobWanted, Note, PayloadArrived, PayloadOffered, StatementAccepted
+from meshd.core import (
+    BlobStored,
+    BlobWanted,
+    Note,
+    PayloadArrived,
+    PayloadOffered,
+    StatementAccepted,
+)
 from meshd.network.forwarding import compression
 from meshd.network.forwarding.batching import PARCEL_PORT, SMALL_BYTES
 from meshd.network.forwarding.compression import CODECS, MAGIC
@@ -166,10 +173,9 @@ def test_data_that_does_not_shrink_stays_as_it_is() -> None:
     ],
 )
 def test_only_a_long_enough_transmission_is_worth_it(
-    monkeypatch: pytest.MonkeyPatch, rate_bps: float, size: int, shrinks: bool
+    rate_bps: float, size: int, shrinks: bool
 ) -> None:
-    node = sender()
-    monkeypatch.setattr(node.forwarder.compressor.rates, "to_bps", lambda *_: rate_bps)
+    node = sender(rate_bps)
     assert sent(node, "letter", letter((DATA * 200)[:size])).startswith(MAGIC) == shrinks
 
 
@@ -247,6 +253,7 @@ def test_only_a_simulation_takes_a_pattern_for_incompressible() -> None:
         before = world.node("sat").forwarder.compressor.saved_sent_bytes
         posted = post_letter(world, "sat", "ground", data)
         cid = sat.blobs.put(data)
+        world.deliver(sat, BlobStored(cid, len(data)))
         world.deliver(world.host("ground"), BlobWanted(cid, sat.id, MINUTE, 5))
         arrival(world, cid)
         world.run_for(5 * SECOND)

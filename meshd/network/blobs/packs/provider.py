@@ -33,6 +33,7 @@ class PackProvider:
     One pack of a blob is made at a time, so that the other nodes of a rollout can share it.
 
     Attributes:
+        is_enabled: Whether this node makes any packs.
         saved_bytes: The bytes by which the packs that nodes have begun to fetch are smaller.
     """
 
@@ -42,6 +43,7 @@ class PackProvider:
         self._waiting: dict[Cid, dict[NodeId, Want]] = {}
         self._answers: dict[Cid, dict[NodeId, _Answer]] = {}
         self._progress_at: Instant = 0
+        self.is_enabled = True
         self.saved_bytes = 0
 
     def keep_pinned(self, cid: Cid, now: Instant) -> None:
@@ -62,7 +64,8 @@ class PackProvider:
         terms = want.pack
         assert terms is not None
         size = self._pins.sizes.get(cid)
-        if size is not None and size <= min(want.length, PUSHED_BYTES_MAX):
+        is_single = size is not None and size <= min(want.length, PUSHED_BYTES_MAX)
+        if is_single or not self.is_enabled:
             return BlobPacked(cid)
         if size is not None and terms.sized_from is not None and size >= terms.sized_from:
             return Sized(cid, size)
