@@ -77,6 +77,8 @@ class BlobStore:
         """The store's accounts. Others may read its totals, but must not change it."""
         self.bases = BaseLog(folder, self.ledger.entries)
         self.on_damage: Callable[[Cid], None] = lambda cid: None
+        self.has_modelled_data = False
+        """Whether the node is simulated, so that a repeated pattern stands for other data."""
         self.unreported = UnreportedBlobs()
         self._partials: dict[Cid, PartialBlob] = {}
         self._lock = threading.RLock()
@@ -171,7 +173,8 @@ class BlobStore:
         return MeshError("blob-missing", f"the blob {cid} is not here")
 
     def is_modelled(self, cid: Cid) -> bool:
-        return False
+        head = self.read(cid, 0, 1_024, whole=False) if self.has_modelled_data else None
+        return head is not None and head.startswith(head[8:])
 
     def has(self, cid: Cid) -> bool:
         return self._find(cid) is not None
