@@ -123,6 +123,7 @@ from meshd.core.service_calls import ServiceCalled
 from meshd.core.signals import (
     BlobFailed,
     BlobPushed,
+    BlobShrunk,
     BlobStored,
     BlobUnwanted,
     BlobWanted,

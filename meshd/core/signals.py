@@ -298,6 +298,15 @@ class BlobWanted:
 
 
 @dataclass(frozen=True, slots=True)
+class BlobShrunk:
+    """A notice that a node fetches a blob from here as a pack, which is `saved_bytes` smaller."""
+
+    cid: Cid
+    node: NodeId
+    saved_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
 class BlobPushed:
     """A request to send a blob to a node that is about to need it, without waiting to be asked.
 
@@ -349,6 +358,7 @@ Signal: TypeAlias = (
     | BlobStored
     | BlobWanted
     | BlobPushed
+    | BlobShrunk
     | BlobUnwanted
     | BlobFailed
 )

@@ -48,6 +48,11 @@ class LinkLoad:
         contact = self._contact(neighbour, now)
         return 0.0 if contact is None else 8 * SECOND / contact.rate_bps
 
+    def withdraw(self, neighbour: NodeId, size_bytes: int, now: Instant) -> None:
+        """Take announced bytes off a link's backlog, because they will not be sent."""
+        if neighbour in self._free_at:
+            self._free_at[neighbour] -= round(size_bytes * self.byte_time_ns(neighbour, now))
+
     def announce(self, hint: TransferHint, neighbour: NodeId, now: Instant) -> TransferHint:
         """Add the transfer that an outgoing packet announces to the backlog of its link.
 

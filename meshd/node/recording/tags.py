@@ -139,6 +139,7 @@ TAGS: dict[type, str] = {
     core.BlobStored: "BlobStored",
     core.BlobWanted: "BlobWanted",
     core.BlobPushed: "BlobPushed",
+    core.BlobShrunk: "BlobShrunk",
     core.BlobUnwanted: "BlobUnwanted",
     core.BlobFailed: "BlobFailed",
     core.FindPath: "FindPath",

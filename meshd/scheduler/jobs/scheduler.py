@@ -17,6 +17,7 @@ from meshd.base.intake.functions import UserFunction
 from meshd.core import (
     BlobDamaged,
     BlobFailed,
+    BlobShrunk,
     BlobStored,
     DrainChanged,
     Draining,
@@ -534,7 +535,7 @@ class Scheduler:
                 return self._on_order(event, now)
             case ShardFinished() | ShardLogged() | ShardCheckpointed() | ShardStalled():
                 return self._on_worker(event, now)
-            case BlobStored() | BlobFailed() | BlobDamaged():
+            case BlobStored() | BlobFailed() | BlobDamaged() | BlobShrunk():
                 return self._on_blob(event, now)
             case Started(rows=rows):
                 return self._restore(rows, now)
@@ -640,15 +641,18 @@ class Scheduler:
             case ShardCheckpointed():
                 return self.runner.on_checkpoint(event, now)
 
-    def _on_blob(self, event: BlobStored | BlobFailed | BlobDamaged, now: Instant) -> list[Effect]:
+    def _on_blob(
+        self, event: BlobStored | BlobFailed | BlobDamaged | BlobShrunk, now: Instant
+    ) -> list[Effect]:
         match event:
+            case BlobShrunk():
+                return self.coordinator.on_blob_shrunk(event, now)
             case BlobStored(cid=cid):
                 owners = tuple(self.holds.owners.get(cid, ()))
                 is_copy = OwnerKind.ARRIVING_COPY in owners
                 replicated = self.replicator.on_blob_stored(cid, now) if is_copy else []
-                results = (
-                    self._on_result_blob(cid, now) if OwnerKind.ARRIVING_RESULT in owners else []
-                )
+                is_result = OwnerKind.ARRIVING_RESULT in owners
+                results = self._on_result_blob(cid, now) if is_result else []
                 started = self.runner.on_blob_stored(cid, now) if OwnerKind.SHARD in owners else []
                 checkpoints = self.coordinator.on_blob_stored(event, now)
                 if self.host:

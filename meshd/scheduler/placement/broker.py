@@ -131,6 +131,8 @@ class ResourceBroker:
         self._deferred: dict[JobId, list[tuple[Instant, int, ShardPlacement]]] = {}
         """A heap for each job of the placements whose offers wait for a later pass."""
         self._deferred_at: Instant = 0
+        self._freed_bytes: dict[NodeId, int] = {}
+        """The bytes that packs have freed on the way to a node, less the inputs sent instead."""
         self._review_at: Instant = 0
         self._explanations: dict[tuple[JobId, int], tuple[Auction, int]] = {}
         """The auction that placed each (job, shard), and the shard's lot index in that auction."""
@@ -489,6 +491,25 @@ class ResourceBroker:
                 heap = self._deferred.setdefault(each.job, [])
                 heapq.heappush(heap, (each.booking.offer_at, each.shard, each))
         return due
+
+    def advance_deferred(self, node: NodeId, saved_bytes: int, now: Instant) -> None:
+        """Make as many of a node's deferred offers due as take the place of the saved bytes."""
+        waiting = {each.node for heap in self._deferred.values() for _, _, each in heap}
+        freed = self._freed_bytes = {
+            n: size for n, size in self._freed_bytes.items() if n in waiting
+        }
+        freed[node] = freed.get(node, 0) + saved_bytes
+        entries = (
+            (job, index, entry)
+            for job, heap in self._deferred.items()
+            for index, entry in enumerate(heap)
+        )
+        for job, index, (_, shard, each) in sorted(entries, key=lambda found: found[2][:2]):
+            if each.node == node and each.booking and freed[node] > 0:
+                freed[node] -= each.booking.input_bytes
+                self._deferred[job][index] = (now, shard, each)
+        for heap in self._deferred.values():
+            heapq.heapify(heap)
 
     def _review_deferred(self, now: Instant) -> None:
         """Make the deferred offers due whose node is in contact and has no inputs ahead of theirs.

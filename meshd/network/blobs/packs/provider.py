@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from meshd.base.waits import Pace
-from meshd.core import BlobPacked, PackBlob
+from meshd.core import BlobPacked, BlobShrunk, PackBlob
 from meshd.network.blobs.pins import PinSet
 from protocols.blob import Pending, Want
 from protocols.bounds import PUSHED_BYTES_MAX
@@ -45,6 +45,13 @@ class PackProvider:
         self._progress_at: Instant = 0
         self.is_enabled = True
         self.saved_bytes = 0
+        self._savings: list[BlobShrunk] = []
+
+    def take_savings(self) -> list[BlobShrunk]:
+        """Return and clear the notices of the packs that nodes have been given."""
+        savings = self._savings
+        self._savings = []
+        return savings
 
     def keep_pinned(self, cid: Cid, now: Instant) -> None:
         """Restart the grace period of a requested blob if it is a pack, which nothing holds."""
@@ -108,7 +115,9 @@ class PackProvider:
         cid, pack, packing = answer.outcome.cid, answer.outcome.pack, answer.outcome.packing
         answers = self._answers[cid] = self._answers.pop(cid, {})
         if pack and packing and (peer not in answers or answers[peer].outcome.pack != pack):
-            self.saved_bytes += packing.size - self._pins.sizes.get(pack, packing.size)
+            saved_bytes = packing.size - self._pins.sizes.get(pack, packing.size)
+            self.saved_bytes += saved_bytes
+            self._savings.append(BlobShrunk(cid, peer, saved_bytes))
         answers[peer] = answer
         if len(answers) > PEERS_MAX:
             del answers[next(iter(answers))]

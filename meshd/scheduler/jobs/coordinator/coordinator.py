@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from meshd.base.intake.functions import UserFunction
 from meshd.core import (
     BlobFailed,
+    BlobShrunk,
     BlobStored,
     Effect,
     JobSubmitted,
@@ -538,6 +539,9 @@ class JobCoordinator:
         """Cancel the jobs that were submitted at nodes whose certificates have been revoked."""
         jobs = [job for job in self.store.running.values() if self._has_revoked_origin(job)]
         return persist_first([effect for job in jobs for effect in self._settle(job, now)])
+
+    def on_blob_shrunk(self, shrunk: BlobShrunk, now: Instant) -> list[Effect]:
+        return persist_first(self._dispatcher.on_shrunk(shrunk, now))
 
     def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
         """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""

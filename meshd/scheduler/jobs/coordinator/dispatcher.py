@@ -3,7 +3,7 @@
 import dataclasses
 from collections.abc import Iterable
 
-from meshd.core import Effect, Note
+from meshd.core import BlobShrunk, Effect, Note, OwnerKind
 from meshd.network.blobs.server import PUSHED_MAX, pushed_bytes_max
 from meshd.routing.route_rates import RouteRates
 from meshd.scheduler.jobs.coordinator import offers, stages
@@ -273,6 +273,18 @@ class ShardDispatcher:
         self._waits.charge(job, shard, node, now)
         return [*pushed, *granted]
 
+    def on_shrunk(self, shrunk: BlobShrunk, now: Instant) -> list[Effect]:
+        """Give the link time that the pack of a job's file has saved to the inputs behind it."""
+        jobs = self._context.holds.owners.get(shrunk.cid, {}).get(OwnerKind.JOB)
+        if not jobs:
+            return []
+        router = self._context.router
+        if neighbour := router.first_hop_to(shrunk.node, now):
+            router.link_load.withdraw(neighbour, shrunk.saved_bytes, now)
+        self._backlog.on_shrunk(shrunk.node, jobs, shrunk.saved_bytes)
+        self._broker.advance_deferred(shrunk.node, shrunk.saved_bytes, now)
+        return self.offer_placed(now)
+
     def _book_link(
         self, job: ActiveJob, placement: ShardPlacement, node: NodeId, now: Instant
     ) -> Instant | None:
@@ -289,7 +301,7 @@ class ShardDispatcher:
         if neighbour is None:
             return None
         wait = job.watches[placement.shard].wait_for_link(now)
-        own = Inputs(size_bytes, job.row.spec.priority, job.user, wait)
+        own = Inputs(size_bytes, job.row.spec.priority, job.user, wait, job.name, job.row.spec.name)
         piece_ns = self._rates.blocking_ns(node, now)
         used_ns = self._waits.queue.shares.used_ns
 
@@ -297,7 +309,7 @@ class ShardDispatcher:
             return (other.priority, 2 * used_ns(own.user)) >= (own.priority, used_ns(other.user))
 
         if len(job.waiting) == len(job.shards):
-            delay_ns = self._backlog.delay_ns(neighbour, size_bytes, goes_first, now)
+            delay_ns = self._backlog.delay_ns(neighbour, own, goes_first, now)
             # On a thin route, the offer and the request for the output each wait behind a piece.
             slack_ns = job.deadline - now - lot.work_ns - lot.tail_ns - 2 * piece_ns
             if delay_ns is not None and delay_ns > slack_ns:

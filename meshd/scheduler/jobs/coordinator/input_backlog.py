@@ -6,11 +6,11 @@ rate is measured from what it carries, so it needs no plan, and the bottleneck m
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from itertools import chain
 
-from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Duration, Instant, JobId, NodeId
 
 SHARING = 2
 """Factor by which the backlog counts, because inputs that travel together also delay each other."""
@@ -44,6 +44,10 @@ class Inputs:
     priority: int
     user: str
     wait: LinkWait
+    job: JobId
+    job_name: str
+    compressed_share: float = 1.0
+    """The share of the inputs that their packs leave. It is 1 until a pack is known."""
 
 
 @dataclass(slots=True)
@@ -101,18 +105,36 @@ class InputBacklog:
         else:
             del link.inputs[node]
 
+    def on_shrunk(self, node: NodeId, jobs: Container[object], saved_bytes: int) -> None:
+        """Take the bytes that a pack has saved off the largest inputs of the jobs that own it."""
+        inputs = chain(*(link.inputs.get(node, ()) for link in self._links.values()))
+        owners = (each for each in inputs if each.job in jobs)
+        if largest := max(owners, key=lambda each: each.size_bytes, default=None):
+            left_bytes = max(1, largest.size_bytes - saved_bytes)
+            largest.compressed_share *= left_bytes / largest.size_bytes
+            largest.size_bytes = left_bytes
+
     def delay_ns(
-        self, neighbour: NodeId, size_bytes: int, goes_first: Callable[[Inputs], bool], now: Instant
+        self, neighbour: NodeId, own: Inputs, goes_first: Callable[[Inputs], bool], now: Instant
     ) -> Duration | None:
         """Return the time in which further inputs would cross a link, or None unless it is busy.
 
         A link is busy if it carries the inputs of at least two shards that go first. One alone says
-        nothing about the link, since its own node may be slow.
+        nothing about the link, since its own node may be slow. Inputs are expected to shrink as
+        those on the link have that belong to a job with the same user and name.
         """
         link = self._links.get(neighbour)
         if link is None or link.is_idle(now):
             return None
-        ahead = [each.size_bytes for each in chain(*link.inputs.values()) if goes_first(each)]
+        inputs = list(chain(*link.inputs.values()))
+        packed = (each for each in inputs if each.compressed_share < 1)
+        shares = {(each.user, each.job_name): each.compressed_share for each in packed}
+
+        def expected_bytes(each: Inputs) -> int:
+            share = shares.get((each.user, each.job_name), 1) if each.compressed_share == 1 else 1
+            return round(each.size_bytes * share)
+
+        ahead = [expected_bytes(each) for each in inputs if goes_first(each)]
         if len(ahead) < 2 or not link.sent_bytes or now - link.since < MEASURED_NS[0]:
             return None
-        return (SHARING * sum(ahead) + size_bytes) * (now - link.since) // link.sent_bytes
+        return (SHARING * sum(ahead) + expected_bytes(own)) * (now - link.since) // link.sent_bytes
