@@ -73,6 +73,10 @@ class WorldJobs:
             world.seed, asked, number, uploads.add, lambda name: world.host(name).id, files, lineage
         )
         spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
+        if ratio := asked.input_compression_ratio:
+            inputs_of_job = (shard.input for shard in spec.shards if shard.input)
+            blobs = (each for cid in inputs_of_job for each in (spec.parts or {}).get(cid, [cid]))
+            world.packs.ratios.update(dict.fromkeys(blobs, ratio))
         if asked.outputs_of:
             names = {log.job: log.name for log in self._recorder.jobs.values()}
             spec = as_follower(spec, asked, names)

@@ -16,6 +16,7 @@ from math import ceil
 from meshd.core import BlobRejected, BlobStored, Effect, Event, PieceWritten
 from meshd.network.blobs.blobs import Blobs
 from meshd.network.blobs.fetch import BlobFetch
+from meshd.network.blobs.packs.negotiation import Stage
 from meshd.network.blobs.paths import (
     MULTIPATH_BYTES_MIN,
     PATHS_NS,
@@ -27,6 +28,7 @@ from meshd.network.blobs.turns import Rank, shared_link
 from meshd.node.node import Node
 from meshd.routing.route_cache import DeadLinks
 from protocols.bounds import CHUNK_BYTES_MAX
+from protocols.pack import PACKED_BPS_MAX
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 from sim.engine.flow_arcs import Arc, FlowArcs, Resource, Subflow
 from sim.engine.flow_rates import share_fairly
@@ -53,8 +55,7 @@ class FlowBlobs(Blobs):
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
         has_answered = fetch.response_ns > 0
-        may_flow = has_answered and fetch.gaps and fetch.name == fetch.cid
-        if may_flow and self.is_running(fetch) and self.take_over(fetch):
+        if has_answered and fetch.gaps and self.is_running(fetch) and self.take_over(fetch):
             return []
         return super()._request_more(fetch, now)
 
@@ -65,6 +66,10 @@ class FlowBlobs(Blobs):
     def arrival_of(self, peer: NodeId, cid: Cid) -> int | None:
         """Return the order in which a peer's transfer arrived at this node's server, if known."""
         return self._server.turns.arrival_of(peer, cid)
+
+    def keep_pack(self, name: Cid, now: Instant) -> None:
+        """Keep a pack that is flowing from this node, as the requests for its pieces would."""
+        self._server.packs.keep_pinned(name, now)
 
     def is_open(self, fetch: BlobFetch) -> bool:
         """Return whether a fetch still takes pieces, as a suspended one does until a gap."""
@@ -140,7 +145,7 @@ class BlobFlow:
     def is_open(self) -> bool:
         """Whether the node still takes this flow's pieces, and the source still has them."""
         fetch = self.fetch
-        is_served = fetch.source == self.source.id and self.source.blobs.size(fetch.cid)
+        is_served = fetch.source == self.source.id and self.source.blobs.size(fetch.name)
         return bool(self.is_alive and is_served) and self.blobs.is_open(fetch)
 
     @property
@@ -161,7 +166,10 @@ class BlobFlow:
     def report_sent(self, size_bytes: int, now: Instant) -> None:
         """Tell the source that pieces have left, since it measures the rate of its link by them."""
         if (node := self.source.node) is not None:
-            node.router.link_load.on_sent(self.host.id, size_bytes, self.source.local_time(now))
+            assert isinstance(node.blobs, FlowBlobs)
+            at = self.source.local_time(now)
+            node.router.link_load.on_sent(self.host.id, size_bytes, at)
+            node.blobs.keep_pack(self.fetch.name, at)
 
     def set_limits(self, now: Instant) -> None:
         """Divide the request window among the paths, and clear their rates."""
@@ -254,11 +262,19 @@ class BlobFlows:
         if source is None:
             return False
         flow = BlobFlow(host, blobs, fetch, source, self._simulator.now)
-        if not flow.is_open or not self._route(flow):
+        if not flow.is_open or not self._route(flow) or self._awaits_pack(flow):
             return False
         self._flows[host.index, fetch.cid] = flow
         self._step_now()
         return True
+
+    def _awaits_pack(self, flow: BlobFlow) -> bool:
+        """Return whether a node needs more pieces to find its route slow and ask for a pack."""
+        if flow.fetch.negotiation.stage in (Stage.DECLINED, Stage.DOWNLOADING):
+            return False
+        rate = min(arc.link_rate(self._simulator.now) for arc in flow.subflows[0].arcs)
+        is_slow = 8 * SECOND * rate <= PACKED_BPS_MAX
+        return is_slow and self._simulator.packs.may_shrink(flow.source, flow.fetch.cid)
 
     # --- steps ----------------------------------------------------------------------------------
 
@@ -292,7 +308,7 @@ class BlobFlows:
     def _fall_back(self, flow: BlobFlow) -> None:
         """End a flow, and make its fetch request pieces until the next one has arrived."""
         flow.fetch.response_ns = 0
-        self._end(flow, PieceWritten(flow.fetch.cid, 0, 0))
+        self._end(flow, PieceWritten(flow.fetch.name, 0, 0))
 
     def _end(self, flow: BlobFlow, event: Event) -> None:
         self._remove(flow)
@@ -409,17 +425,17 @@ class BlobFlows:
         size = fetch.size or 0
         left_bytes = flow.left_bytes
         code = "partial"
-        if flow.host.disk.hangs or not flow.source.blobs.verify(fetch.cid):
+        if flow.host.disk.hangs or not flow.source.blobs.verify(fetch.name):
             self._fall_back(flow)
             return
         # The extra byte absorbs the rounding of rates and times.
         while fetch.gaps and flow.credit_bytes + 1 >= min(CHUNK_BYTES_MAX, left_bytes):
             pieces = max(1, int(flow.credit_bytes + 1) // CHUNK_BYTES_MAX)
             low, high = fetch.gaps.take(pieces * CHUNK_BYTES_MAX)
-            data = flow.source.blobs.piece(fetch.cid, low, high - low)
-            code = flow.host.blobs.write(fetch.cid, low, data, size)
+            data = flow.source.blobs.piece(fetch.name, low, high - low)
+            code = flow.host.blobs.write(fetch.name, low, data, size)
             if code not in ("partial", "stored"):
-                self._end(flow, BlobRejected(fetch.cid, code))
+                self._end(flow, BlobRejected(fetch.name, code))
                 return
             left_bytes -= high - low
             flow.credit_bytes -= high - low
@@ -436,9 +452,9 @@ class BlobFlows:
 
     def _report_stored(self, flow: BlobFlow) -> None:
         """Tell a node that its blob is whole, unless it has since crashed or lost the blob."""
-        size = flow.host.blobs.size(flow.fetch.cid)
+        size = flow.host.blobs.size(flow.fetch.name)
         if flow.is_alive and size is not None:
-            self._simulator.post(flow.host, BlobStored(flow.fetch.cid, size))
+            self._simulator.post(flow.host, BlobStored(flow.fetch.name, size))
 
     # --- paths ----------------------------------------------------------------------------------
 
@@ -496,7 +512,7 @@ def _arrival_of(flow: BlobFlow, now: Instant) -> int | None:
     )
     if link is None or not isinstance(node.blobs, FlowBlobs):
         return None
-    return node.blobs.arrival_of(flow.host.id, flow.fetch.cid)
+    return node.blobs.arrival_of(flow.host.id, flow.fetch.name)
 
 
 def _tiers(flows: Iterable[BlobFlow]) -> list[list[BlobFlow]]:

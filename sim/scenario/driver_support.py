@@ -109,6 +109,14 @@ _HEAP_ONLY: dict[type[Action], str] = {
 """The action types that only the heap driver supports, each with the reason to report."""
 
 
+_MODELLED_KEYS = (
+    "outputs_of",
+    "model_family",
+    "input_compression_ratio",
+    "output_compression_ratio",
+)
+"""The keys of a job that only the heap driver's client supports."""
+
 _LINK_FAULTS = (
     *(Outage, Restore, Cut, Mend, Kill, Restart, Destroy),
     *(Partition, Heal, Disturb, Calm, Recover),
@@ -130,8 +138,8 @@ def unsupported_reason(action: Action, driver: str) -> str:
             return f"`torn` commits need a modelled disk{_HEAP}"
         case Submit(varying=True) | Submit(reuse=str()) | Serve(answers=True):
             return f"`answers`, `reuse` and `varying` need modelled workers{_HEAP}"
-        case Submit() if action.outputs_of:
-            return f"a job with `outputs_of` needs a modelled client{_HEAP}"
+        case Submit() if keys := [key for key in _MODELLED_KEYS if getattr(action, key)]:
+            return f"a job with `{keys[0]}` needs a modelled client{_HEAP}"
         case Submit() if action.published:
             return f"a job over `published` files needs a modelled client{_HEAP}"
         case Partition(one_way=True) | Cut(one_way=True):

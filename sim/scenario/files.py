@@ -33,7 +33,9 @@ from meshd.orbits.sky import parse_duration, parse_time
 from meshd.scheduler.power.spacecraft import is_craft_file, spacecraft_named
 from protocols.errors import MeshError
 from protocols.faults import KeyFault
+from protocols.pack import BASE_BYTES_MIN
 from protocols.types import HOUR, SECOND
+from sim.engine.repeated_bytes import HASHED_BYTES_MAX
 from sim.scenario.actions import (
     DURATION_FIELDS,
     Action,
@@ -485,9 +487,10 @@ _NO_SHARDS = "missing required field `shards`: give a number >= 1, `workflow` or
 
 _DETERMINED_KEYS = {
     "workflow": "shards published stages gather estimate_s model_bytes input_bytes output_bytes"
-    " varying memory_mb gpus gpu_memory_mb outputs_of changed_stages",
-    "outputs_of": "shards partial input_bytes",
-    "published": "shards input_bytes",
+    " varying memory_mb gpus gpu_memory_mb outputs_of changed_stages"
+    " input_compression_ratio model_family",
+    "outputs_of": "shards partial input_bytes input_compression_ratio",
+    "published": "shards input_bytes input_compression_ratio",
 }
 """The keys of a job that would have no effect beside each of these, separated by spaces."""
 
@@ -506,6 +509,16 @@ def _check_submit(job: Submit, prefix: str) -> None:
         ("shards", not (job.shards or job.workflow or job.published or job.outputs_of), _NO_SHARDS),
         ("takes", job.takes and not job.outputs_of, "it needs a job in `outputs_of`"),
         ("to", job.workflow and job.sink != job.source, "a workflow's results return to `from`"),
+        (
+            "output_compression_ratio",
+            job.output_compression_ratio and not (job.output_bytes or job.table),
+            "the default output of 64 bytes cannot shrink: add `output_bytes`",
+        ),
+        (
+            "model_family",
+            job.model_family and not BASE_BYTES_MIN <= job.model_bytes <= HASHED_BYTES_MAX,
+            "a version of a file has 16 KiB to 64 MiB of real bytes: change `model_bytes`",
+        ),
         *reuse_mistakes(job),
     )
     for key, is_wrong, message in mistakes:

@@ -14,6 +14,9 @@ from sim.engine.repeated_bytes import HASHED_BYTES_MAX, PATTERN_BYTES, RepeatedB
 StoreBlob: TypeAlias = Callable[[bytes | RepeatedBytes], Cid]
 """A function that stores a blob on the node that submits a job, and returns its CID."""
 
+CHANGED_BYTES = 16
+"""Number of bytes in which a version of a file differs from its family's original."""
+
 
 class ModelledFiles:
     """Generates and stores the files of one job. A file above one blob is stored in parts."""
@@ -38,6 +41,14 @@ class ModelledFiles:
         manifest = self._store(encode_manifest(parts))
         self.parts[manifest] = tuple(part.cid for part in parts)
         return manifest
+
+    def add_version(self, size: int, family: str, key: int | str) -> Cid:
+        """Store a family's file of real bytes, with a small change that depends on `key`."""
+        data = bytearray(random_stream(self._seed, "family", family).randbytes(size))
+        rng = random_stream(self._seed, "version", key)
+        offset = rng.randrange(size - CHANGED_BYTES + 1)
+        data[offset : offset + CHANGED_BYTES] = rng.randbytes(CHANGED_BYTES)
+        return self._store(bytes(data))
 
 
 def pattern_of(seed: int, *key: int | str) -> bytes:

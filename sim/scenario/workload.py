@@ -89,7 +89,11 @@ def stored_job(
         inputs = (files.add(submit.input_bytes, *each) for each in keys)
         first = published or [ShardSpec(cid) for cid in inputs] or [ShardSpec()]
         model_key = f"table of {submit.name}" if submit.table else key
-        spec = _staged_job(submit, first, files.add(submit.model_bytes, model_key, "model"))
+        if submit.model_family:
+            model = files.add_version(submit.model_bytes, submit.model_family, model_key)
+        else:
+            model = files.add(submit.model_bytes, model_key, "model")
+        spec = _staged_job(submit, first, model)
         changed = lineage.programs.items()
         models = {stage: files.add(submit.model_bytes, by, "model", stage) for stage, by in changed}
         spec = _with_programs(spec, models)
@@ -172,6 +176,8 @@ def modelled_job(
         raise ScenarioError("a job with `outputs_of` or `reuse` needs `mesh.submit`")
     if submit.workflow or submit.published:
         raise ScenarioError("a job with `workflow` or `published` needs `mesh.submit`")
+    if submit.input_compression_ratio or submit.model_family:
+        raise ScenarioError("`input_compression_ratio` and `model_family` need `mesh.submit`")
     spec = _staged_job(submit, [ShardSpec(cid) for cid in inputs], model)
     return _with_settings(spec, submit, sink, id_of or NodeId)
 
@@ -378,7 +384,7 @@ def _shards(submit: Submit, first: Sequence[ShardSpec]) -> tuple[ShardSpec, ...]
         last = tuple(range(width * (submit.stages - 1), width * submit.stages))
         shards.append(ShardSpec(command=("all",), stage=submit.stages, takes=last))
     if submit.output_bytes:
-        command = filter_command(submit.output_bytes, urgent_bytes=0)
+        command = filter_command(submit.output_bytes, 0, submit.output_compression_ratio or 0)
         return tuple(msgspec.structs.replace(shard, command=command) for shard in shards)
     return tuple(shards)
 

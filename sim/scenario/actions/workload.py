@@ -27,6 +27,9 @@ from sim.scenario.actions.base import (
     TimedAction,
 )
 
+CompressionRatio = Annotated[float, Meta(ge=1, le=1_000_000)]
+"""The size of some data divided by its compressed size."""
+
 
 class Send(TimedAction, frozen=True, kw_only=True, tag="send"):
     """An action that sends one packet from one node to another."""
@@ -181,6 +184,15 @@ class Submit(PlacedAction, frozen=True, kw_only=True, tag="submit"):
     """The column of `table` that gives each key, or a weighted sum like `0.5 + 0.03 * tokens`."""
     load: Annotated[float, Meta(gt=0, le=1_000)] | UnsetType = UNSET
     """Mean number of jobs for each row of `table`, in the same span of time. The default is 1."""
+    input_compression_ratio: CompressionRatio | UnsetType = UNSET
+    """Factor by which each input shrinks on a slow route. By default it does not shrink."""
+    output_compression_ratio: CompressionRatio | UnsetType = UNSET
+    """Factor by which each output shrinks on a slow route. It needs `output_bytes`."""
+    model_family: Annotated[str, Meta(min_length=1, max_length=64)] | UnsetType = UNSET
+    """A name that jobs share if their models are versions of one file, of up to 64 MiB.
+
+    Each such model has real random bytes, of which 16 differ from the common original.
+    """
 
     @property
     def shards_in_all(self) -> int:
