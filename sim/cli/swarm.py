@@ -33,6 +33,7 @@ from sim.fuzz.generator import generate_scenario, select_seeds
 from sim.fuzz.gpus import GPU_SEEDS, GPU_SOMETIMES
 from sim.fuzz.ledgers import LEDGER_SEEDS, LEDGER_SOMETIMES
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LOST_DISK_SOMETIMES
+from sim.fuzz.packs import PACK_SEEDS, PACK_SOMETIMES
 from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.recovery_time import RECOVERY_S
 from sim.fuzz.seed_run import run_scenario
@@ -188,6 +189,8 @@ def _goals_of(seed: int) -> tuple[str, ...]:
         return LEDGER_SOMETIMES
     if seed in SERVER_SEEDS:
         return SERVER_SOMETIMES
+    if seed in PACK_SEEDS:
+        return PACK_SOMETIMES
     if seed in GPU_SEEDS:
         return GPU_SOMETIMES
     if seed in ABSENCE_SEEDS:

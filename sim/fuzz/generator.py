@@ -39,6 +39,7 @@ These kinds of seeds are special:
 - 7,000,000 to 7,999,999: a node that is away while its job ends, often until after the deadline.
 - 8,000,000 to 8,999,999: a cluster with GPUs, which work takes whole or in parts, and which fail.
 - 9,000,000 to 9,999,999: a user's HTTP server, with updates, handovers and faults.
+- 10,000,000 to 10,999,999: versions of a file on slow links, with lost and damaged bases.
 """
 
 import itertools
@@ -74,6 +75,7 @@ from sim.fuzz.ledger_programs import with_programs
 from sim.fuzz.ledgers import LEDGER_SEEDS, ledger_scenario
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS, LostDiskScenario
 from sim.fuzz.overload import with_burst, with_overload, with_thin_links
+from sim.fuzz.packs import PACK_SEEDS, pack_scenario
 from sim.fuzz.pass_errors import draw_truth
 from sim.fuzz.passes import PassScenario
 from sim.fuzz.recovery_time import RECOVERY_S, with_recovery_time
@@ -153,6 +155,10 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         faults = Counter[str]()
         served = server_scenario(random_stream(seed, "servers"), f"swarm-{seed}", faults)
         return GeneratedScenario(seed, served, "server", faults)
+    if seed in PACK_SEEDS:
+        faults = Counter[str]()
+        packed = pack_scenario(random_stream(seed, "packs"), f"swarm-{seed}", faults)
+        return GeneratedScenario(seed, packed, "packs", faults)
     drawn = _generate_without_removal(seed)
     scenario = drawn.scenario
     if seed % CLUSTER_FIRST_SEED >= REMOVALS_FIRST_SEED:

@@ -22,6 +22,7 @@ These invariants of storage and standing jobs hold in every run:
 - A node confirms nothing to another that is only in its memory while a commit is pending.
 - No run that succeeds has used damaged content, and no node sends any.
 - Each damage is reported once, and fails at most eight runs for each slot of its node.
+- A node offers only the bases of a fetch's own tenant, and no pack stays pinned.
 - A store stays within its limit, and evicts no blob that its node has pinned.
 - A letter, file, result or standing job is deleted only on request, or when it is due in true time.
   Exception: Its blob is damaged, or the node takes a step of its clock for time that has passed.
@@ -62,6 +63,7 @@ from sim.invariants.operators import OperatorSeparation
 from sim.invariants.outages import OutagePlanning
 from sim.invariants.outputs import PublishedOutputs
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
+from sim.invariants.packs import PackSafety
 from sim.invariants.passes import PassLinks
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.recruitment import GuardianRecruitment
@@ -112,6 +114,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     ReusedOutputs,
     CheckpointOwnership,
     FetchRetries,
+    PackSafety,
     DamageContainment,
     StoreLimits,
     DataKeeping,

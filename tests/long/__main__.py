@@ -20,6 +20,7 @@ from sim.experiment import open_scenario
 from sim.fuzz.absences import ABSENCE_SEEDS
 from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.gpus import GPU_SEEDS
+from sim.fuzz.packs import PACK_SEEDS
 from sim.fuzz.servers import SERVER_SEEDS
 from sim.scenario.files import bundled_scenarios
 from tests.instants.instant_scenes import SCENARIOS as SWEPT_SCENARIOS
@@ -99,6 +100,8 @@ def _random_scenarios() -> Iterator[Step]:
     yield Step("swarm-gpus", (sys.executable, "-m", "sim.cli", *gpus, "--seeds", "200"))
     servers = ("swarm", "--first-seed", str(SERVER_SEEDS.start), "--processes", "1")
     yield Step("swarm-servers", (sys.executable, "-m", "sim.cli", *servers, "--seeds", "200"))
+    packs = ("swarm", "--first-seed", str(PACK_SEEDS.start), "--processes", "1")
+    yield Step("swarm-packs", (sys.executable, "-m", "sim.cli", *packs, "--seeds", "100"))
     names = [kind.__name__ for kind in ALTERED_TYPES]
     for part in range(ODD_PEER_STEPS):
         only = ("--only", *names[part::ODD_PEER_STEPS])

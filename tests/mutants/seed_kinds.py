@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from sim.fuzz.chains import CHAIN_SEEDS
 from sim.fuzz.cluster import BACKFILLS_FIRST_SEED, CLUSTER_FIRST_SEED
 from sim.fuzz.generator import generate_scenario, select_seeds
+from sim.fuzz.packs import PACK_SEEDS
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.servers import SERVER_SEEDS
@@ -102,6 +103,7 @@ IMPOSTORS = SeedKind(has=lambda scenario: "forged packet" in scenario.method)
 LOSSY_STREAMS = SeedKind(has=_may_reorder_letters)
 MISSED_PASSES = SeedKind(passes=True, action=Cut)
 OVERLOADS = SeedKind(overload=True)
+PACKS = SeedKind(first=PACK_SEEDS.start)
 PAUSED_SUCCESSORS = SeedKind(first=CHAIN_SEEDS.start, has=_pauses_after_isolation)
 REMOVALS = SeedKind(first=REMOVALS_FIRST_SEED, action=Remove)
 RESTORES = SeedKind(first=RESTORES_FIRST_SEED)

@@ -18,6 +18,7 @@ from sim.fuzz.cluster import CLUSTER_FIRST_SEED
 from sim.fuzz.gpus import GPU_SEEDS
 from sim.fuzz.ledgers import LEDGER_SEEDS
 from sim.fuzz.lost_disks import LOST_DISK_SEEDS
+from sim.fuzz.packs import PACK_SEEDS
 from sim.fuzz.removals import REMOVALS_FIRST_SEED
 from sim.fuzz.restores import RESTORES_FIRST_SEED
 from sim.fuzz.seed_run import SeedResult
@@ -53,8 +54,9 @@ KINDS = (
     Kind("silences", _range(SILENCE_SEEDS.start, SILENCE_SEEDS.stop), 1 / 60),
     Kind("ledgers", _range(LEDGER_SEEDS.start, LEDGER_SEEDS.stop), 1 / 30),
     Kind("absences", _range(ABSENCE_SEEDS.start, ABSENCE_SEEDS.stop), 1 / 60),
-    Kind("GPUs", _range(GPU_SEEDS.start, GPU_SEEDS.stop), 1 / 24),
+    Kind("GPUs", _range(GPU_SEEDS.start, GPU_SEEDS.stop), 1 / 40),
     Kind("servers", _range(SERVER_SEEDS.start, SERVER_SEEDS.stop), 1 / 60),
+    Kind("packs", _range(PACK_SEEDS.start, PACK_SEEDS.stop), 1 / 60),
 )
 
 
