@@ -24,7 +24,7 @@ EXPANSION_MAX = 32
 
 
 class _Record(msgspec.Struct):
-    """What the cache knows of a layer whose `diff_id` has been verified."""
+    """The cached result for a layer whose `diff_id` has been verified."""
 
     size: int = 0
     cids: tuple[Cid_, ...] = ()
