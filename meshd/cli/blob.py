@@ -171,6 +171,8 @@ def get(
         return
     facts = {"cid": cid, **download.facts, **({"file": str(output.expanduser())} if output else {})}
     text = f"{format_bytes(facts['bytes'])} in {facts.get('file', 'the daemon store')}"
+    if saved := facts.get("saved_bytes"):
+        text += f"; {format_bytes(saved)} of it did not have to travel"
     print_outcome(facts, text, json)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from meshd.client.connection import Client
 from meshd.client.text_arguments import checks_text
-from meshd.client.upload import Progress, prepare_blobs
+from meshd.client.upload import prepare_blobs
 from meshd.host.adapters.atomic_file import unwritable_error
 from meshd.host.adapters.output_file import file_path, write_file
 from protocols.cid import check, cid_of
@@ -84,14 +84,15 @@ class BlobDownload:
     """A download of one blob, or of all parts of a large file in order, with progress reports.
 
     If `source` names a node, the daemon fetches each blob from that node before it is read. `warn`
-    is told whenever a fetch begins to wait for another reason.
+    is told whenever a fetch begins to wait for another reason. `progress` receives the bytes that
+    are done, their total, and those that need not travel.
     """
 
     def __init__(
         self,
         client: Client,
         source: str | None,
-        progress: Progress = lambda *_: None,
+        progress: Callable[[int, int, int], None] = lambda *_: None,
         warn: Callable[[str], None] = _log.warning,
     ) -> None:
         self._warn = warn
@@ -99,15 +100,14 @@ class BlobDownload:
         self._source = source
         self._progress = progress
         self._began = self._client.machine.monotonic()
-        self._done = self._resumed = self._total = 0
+        self._done = self._resumed = self._saved = self._total = 0
 
     @property
     def facts(self) -> dict[str, Any]:
-        """Statistics for `--json`: the size and, for a fetch, its source, resumed bytes
-        and time.
-        """
+        """Statistics for `--json`: the size and, for a fetch, its source, time and savings."""
         seconds = round(self._client.machine.monotonic() - self._began, 3)
         fetched = {"from": self._source, "resumed_bytes": self._resumed, "seconds": seconds}
+        fetched["saved_bytes"] = self._saved
         return {"bytes": self._done, **(fetched if self._source else {})}
 
     def chunks(
@@ -142,7 +142,7 @@ class BlobDownload:
             if self._source is None:
                 self._done += len(chunk)
                 if self._total:
-                    self._progress(self._done, self._total)
+                    self._progress(self._done, self._total, 0)
             yield chunk
 
     @contextmanager
@@ -154,11 +154,13 @@ class BlobDownload:
         row: dict[str, Any] = {"event": "", "code": "", "come": 0}
         done = self._done
         resumed = self._resumed
+        saved = self._saved
         obstacle = ""
         with closing(self._client.lines_of(f"/v1/blobs/{cid}/fetch", node=self._source)) as rows:
             for row in rows:
                 self._done = done + row["come"]
                 self._resumed = max(self._resumed, resumed + row["resumed"])
+                self._saved = saved + row.get("saved_bytes", 0)
                 if row["event"] != "progress":
                     break
                 if row.get("obstacle", "") != obstacle:
@@ -166,7 +168,7 @@ class BlobDownload:
                     if obstacle:
                         self._warn(f"{obstacle}; the fetch waits for it")
                 if row["bytes"] is not None:
-                    self._progress(self._done, self._total or row["bytes"])
+                    self._progress(self._done, self._total or row["bytes"], self._saved)
             if row["event"] != "stored":
                 raise _failure(cid, self._source, row["code"], row.get("obstacle", ""))
             yield

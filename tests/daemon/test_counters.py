@@ -22,6 +22,8 @@ from tests.daemon.daemon_jobs import reaches
 
 LABELS = {
     "meshd_blobs_damaged": (),
+    "meshd_saved_sent_bytes": (),
+    "meshd_saved_received_bytes": (),
     "meshd_events_handled": (),
     "meshd_inbox_full": (),
     "meshd_store_commits": (),

@@ -31,6 +31,7 @@ from meshd.daemon.handlers.blob_owners import owners_of
 from meshd.daemon.holding import holding
 from meshd.daemon.obstacles import obstacle_to
 from meshd.host.adapters.disk_space import blob_too_large
+from meshd.network.blobs.fetch import FetchProgress
 from protocols import cid as cids
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX
 from protocols.errors import InputError, MeshError, NotFound
@@ -238,11 +239,14 @@ class BlobsApi:
         return self._fetch(name, self._context.names.find(request.node), self._context.caller.user)
 
     async def _fetch(self, cid: Cid, source: NodeId, user: str) -> AsyncIterator[FetchReport]:
+        rate = _Rate()
+
         def concerned(notification: Notification) -> bool:
+            if isinstance(notification, BlobStored):  # A small pack comes and goes between reports.
+                rate.follow(self._context.node.blobs.progress(cid))
             return isinstance(notification, BlobFailed | BlobStored) and notification.cid == cid
 
         kind = OwnerKind.DOWNLOAD
-        rate = _Rate()
         stall = _Stall(lambda: obstacle_to(self._context, source))
         with self._driver.subscribe(concerned) as subscription, holding(self._context, kind, [cid]):
             tenant = self._context.node.cluster.tenant_of(user, self._context.me, source)
@@ -293,6 +297,7 @@ class BlobsApi:
         whole = self._store.size(cid)
         size = whole if partial is None else partial.size
         received = whole or (0 if partial is None else partial.received_bytes)
+        rate.follow(partial)
         bytes_s = rate.at(received)
         left_s = None if size is None or not bytes_s else round((size - received) / bytes_s, 1)
         return FetchReport(
@@ -304,6 +309,7 @@ class BlobsApi:
             left_s=0.0 if received == size else left_s,
             code=code,
             event=event,
+            saved_bytes=rate.saved_bytes,
         )
 
 
@@ -342,6 +348,15 @@ class _Rate:
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
+        self.saved_bytes = 0
+
+    def follow(self, fetch: FetchProgress | None) -> None:
+        """Note what a fetch's pack saves. Progress jumps if that changes, so the rate restarts."""
+        if fetch is not None and fetch.size is not None:
+            saved_bytes = fetch.size - (fetch.pack_size or fetch.size)
+            if saved_bytes != self.saved_bytes:
+                self.saved_bytes = saved_bytes
+                self._samples.clear()
 
     def at(self, received: int) -> float | None:
         """Record the total bytes received, and return bytes per second, or None for a

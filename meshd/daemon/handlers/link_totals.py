@@ -5,10 +5,18 @@ from collections.abc import Callable
 
 from meshd.base.bounded_counts import OVERFLOW_LABEL
 from meshd.host.adapters.libp2p.links import LinkInfo
+from meshd.node.node import Node
 from protocols.types import LinkId, NodeId
 
 PEERS_NAMED_MAX = 1_000
 """Maximum number of peers that have traffic series of their own. Later peers share one."""
+
+
+def saved_bytes(node: Node) -> tuple[int, int]:
+    """Return the bytes that packs and compressed payloads have saved in sending and receiving."""
+    sent, received = node.blobs.saved_bytes()
+    compressor = node.forwarder.compressor
+    return sent + compressor.saved_sent_bytes, received + compressor.saved_received_bytes
 
 
 class LinkTotals:

@@ -17,7 +17,7 @@ from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.gpus import gpu_metrics
-from meshd.daemon.handlers.link_totals import LinkTotals
+from meshd.daemon.handlers.link_totals import LinkTotals, saved_bytes
 from meshd.daemon.handlers.nodes import queue_waits_ns
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.resident_gauges import resident_gauges
@@ -258,6 +258,10 @@ class MetricsCollector(Collector):
             "Damaged blobs that are still needed and have not been repaired.",
             len(pins.lost),
         )
+        sent, received = saved_bytes(self._context.node)
+        about = "Bytes that compression and differences have saved in"
+        yield _counter("meshd_saved_sent_bytes", f"{about} sending.", sent)
+        yield _counter("meshd_saved_received_bytes", f"{about} receiving.", received)
 
     def _problems(self) -> Iterator[Metric]:
         health = self._context.node.health

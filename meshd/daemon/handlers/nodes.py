@@ -31,6 +31,7 @@ from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.health import problem_groups, problems_by_node
 from meshd.daemon.problems import problems_of, store_problem
 from meshd.daemon.sandbox import sandbox_status
+from meshd.daemon.handlers.link_totals import saved_bytes
 from meshd.daemon.saved_files import SavedFile
 from meshd.daemon.security import trust_status
 from meshd.daemon.sky_health import nodes_behind
@@ -91,6 +92,7 @@ class NodesApi:
         node = self._node
         now = context.clock.now()
         ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
+        saved_sent_bytes, saved_received_bytes = saved_bytes(node)
         return DaemonStatus(
             **asdict(self.identity()),
             mission_time=format_time(now),
@@ -133,6 +135,8 @@ class NodesApi:
             versions_awaited=sorted(each.listed.number for each in node.sky.awaited()),
             node_problems=problem_groups(context),
             restored=self._restored,
+            saved_sent_bytes=saved_sent_bytes,
+            saved_received_bytes=saved_received_bytes,
         )
 
     def _memory_sizes(self) -> dict[str, Any]:

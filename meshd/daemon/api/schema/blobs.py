@@ -103,7 +103,9 @@ class FetchReport(msgspec.Struct):
     resumed: int
     """Number of bytes that were already present from an earlier, interrupted download."""
     rate_bytes_s: int | None
-    """Download rate over the last 5 seconds, in bytes per second; null in the first report."""
+    """Rate at which `come` has grown over the last 5 seconds, in bytes per second. It exceeds the
+    link's rate if `saved_bytes` is not 0. It is null in the first report, and if that has changed.
+    """
     left_s: float | None
     """Estimated time remaining; null if the size is unknown or no data is arriving."""
     code: str
@@ -114,3 +116,7 @@ class FetchReport(msgspec.Struct):
     """
     obstacle: str = ""
     """Why no data is arriving from the source, as a sentence; empty if no cause is known."""
+    saved_bytes: int = 0
+    """Number of the blob's bytes that need not travel, because it comes compressed or as a
+    difference. `bytes` and `come` still refer to the original size.
+    """

@@ -338,6 +338,10 @@ class DaemonStatus(DaemonIdentity):
     """The latest restore of this node's home, or null if it was never restored."""
     gpus: list[GpuStatus] = []
     """The GPUs that this node offers, including those that it has withdrawn."""
+    saved_sent_bytes: int = 0
+    """Bytes that compression and differences have saved in sending since the daemon started."""
+    saved_received_bytes: int = 0
+    """Bytes that compression and differences have saved in receiving since the daemon started."""
 
 
 class DrainAnswer(msgspec.Struct):
